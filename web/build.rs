@@ -7,7 +7,7 @@ use std::{
 };
 
 const LOCK: &str = "package-lock.json";
-/// All that the bundle is built from.
+/// The source files and directories from which the console's bundle is built.
 const SOURCES: [&str; 9] = [
     ".npmrc",
     "package.json",
@@ -41,7 +41,8 @@ fn build(out: &Path) -> io::Result<()> {
         println!("cargo::rerun-if-changed={name}");
         copy(Path::new(name), &source.join(name))?;
     }
-    // Inside `node_modules`, which `npm ci` deletes first, so that an interrupted installation is repeated.
+    // Keep the marker of a finished installation inside `node_modules`. `npm ci` deletes that directory
+    // first, so an interrupted installation is repeated.
     let installed = source.join("node_modules/.installed-lock");
     if fs::read(&installed).ok() != Some(fs::read(LOCK)?) {
         run(Command::new("npm").args(["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline"]), &source)?;
@@ -73,7 +74,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 fn run(command: &mut Command, directory: &Path) -> io::Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
-    // Cargo reads this script's standard output as instructions.
+    // Redirect the command's output to stderr, because cargo interprets a build script's stdout as instructions.
     match command.current_dir(directory).stdout(io::stderr()).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(io::Error::other(format!("{program} failed ({status}); its messages are above"))),

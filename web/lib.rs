@@ -6,7 +6,7 @@ pub const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/bundle/index.html
 /// The licence notices of the third-party packages in the bundle.
 pub const LICENSES: &str = include_str!(concat!(env!("OUT_DIR"), "/bundle/licenses.txt"));
 
-/// What is below `/assets/`: its name, its bytes, and its bytes in gzip.
+/// The files served below `/assets/`, each with its name, contents and gzip-compressed contents.
 pub static FILES: &[(&str, &[u8], &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 #[cfg(test)]

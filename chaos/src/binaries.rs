@@ -27,9 +27,10 @@ pub fn beside_us() -> Result<PathBuf> {
 
 fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     let mut command = Command::new(cargo);
-    // An option may have chosen the target directory, and cargo does not hand options down.
+    // Pass the target directory explicitly, because the nested cargo does not inherit the outer cargo's `--target-dir`.
     command.args(order).arg("--target-dir").arg(target).current_dir(env!("CARGO_MANIFEST_DIR"));
-    // Cargo's variables for this package. Build scripts watch them, and would recompile TLS each time.
+    // Remove the environment variables that cargo set for this package. Build scripts rerun when those
+    // change, which would recompile the TLS library each time.
     let ours = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
@@ -48,7 +49,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
 fn order(dir: &Path) -> Vec<&str> {
     let mut order = vec!["build", "--package", "scp-daemon", "--bin", "scpd"];
     match dir.file_name().and_then(|name| name.to_str()) {
-        // The directory of cargo's usual profile, which is called dev.
+        // `debug` is the output directory of cargo's default profile, `dev`, which needs no argument.
         Some("debug") | None => {}
         Some(profile) => order.extend(["--profile", profile]),
     }

@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 
 use crate::{clocks::Clocks, delay::Delay, release::Programs, run, scenario::Scenario};
 
-/// A node that does not answer a question about itself within this time is stuck.
+/// Timeout of a request for a node's local status. A node that exceeds it is considered stuck.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 8443;
 pub const MESH_PORT: u16 = 7600;
@@ -37,7 +37,8 @@ pub struct Access {
     pub password: String,
 }
 
-/// A city with what a scenario adds: typed requests, its members, two releases, and the state of its faults.
+/// The city under test, together with its member list, the current and the released `scpd` binaries, and the
+/// active faults. Provides typed requests to the nodes.
 pub struct Testbed {
     city: scp_servers::City,
     pub runtime: Runtime,
@@ -51,7 +52,7 @@ pub struct Testbed {
     /// Servers of the city and their node ids.
     pub members: BTreeMap<String, String>,
     pub access: Access,
-    /// Servers whose packets are late.
+    /// Active network delays, by server name.
     pub delays: BTreeMap<String, Delay>,
 }
 
@@ -141,7 +142,8 @@ impl Testbed {
         if let Some(mib) = self.disk_mib {
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", DATA_DIR]))?;
-            // Guests are checked by their console logs, which libvirt abandons after the first failed write.
+            // Put the guests' console logs on a separate tmpfs, so that a full data disk does not affect
+            // them. The checks read these logs, and libvirt stops writing a log after its first failed write.
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args([
                 "--mkdir",
@@ -154,7 +156,7 @@ impl Testbed {
         self.spawn_scpd(name)
     }
 
-    /// Whether the warning follows from how the scenario sets the city up.
+    /// Whether a warning in the city's status is an expected result of the scenario's setup.
     fn expects(&self, warning: &v1::Warning) -> bool {
         let has_no_room_for_backups = self.disk_mib.is_some_and(|mib| mib < BACKUP_RESERVE_MIB);
         let is_about_backups = warning.code == "service_failing" && warning.message.contains("city-backups");
@@ -180,12 +182,12 @@ impl Testbed {
         self.wait_for_start(name, || self.ask_local(name))
     }
 
-    /// Starts `scpd` and waits for nothing.
+    /// Starts `scpd` without waiting for it to respond.
     pub fn spawn_scpd(&mut self, name: &str) -> Result<()> {
         let server = self.server(name)?;
         let mut command = server.command(self.programs.of(name))?;
         command.args(server.scpd_flags()).args(["--accelerator", self.accelerator]);
-        // Do not log requests: the history has them.
+        // Turn off `scpd`'s request logging, because the test's own history records the clients' requests.
         command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn,scp_server::frame=warn");
         if let Some(clocks) = &self.clocks {
             clocks.govern(name, &mut command)?;
@@ -237,7 +239,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// The recovery code is not kept: the city has to unlock without it.
+    /// Enables encryption at rest. The recovery code is discarded, because the servers must be able to unlock
+    /// the data without it.
     fn enable_encryption(&self, name: &str) -> Result<()> {
         let recovery_key = key_text(RecoveryCode::generate().public_key());
         let request = &v1::RecoveryKeySet { recovery_key, replaces: None };
@@ -344,8 +347,9 @@ fn last_error(log: &str) -> Option<String> {
     Some(lines.collect::<Vec<_>>().join(": "))
 }
 
-/// Warnings that scenarios provoke: servers without VMs, mixed releases, resources of the earlier release,
-/// and disk copies that were handled. Faults also cause elections, and all servers load one disk.
+/// Status warnings that do not count as unhealthy, because the scenarios cause them: servers that cannot run
+/// VMs, mixed releases, resources of the earlier release, restored or cloned server disks, frequent
+/// elections, and a slow disk (all servers share one).
 const EXPECTED: [&str; 7] = [
     "mixed_releases",
     "no_compute",
@@ -359,10 +363,11 @@ const EXPECTED: [&str; 7] = [
 /// A node writes its daily backup only while this much of its disk is free.
 const BACKUP_RESERVE_MIB: u64 = 512;
 
-/// Maximum number of entries that a city under load applies while all its nodes are queried.
+/// Maximum tolerated difference between the nodes' applied Raft indexes. The nodes are queried one after
+/// another, and apply more entries meanwhile.
 const APPLIED_APART_MAX: u64 = 2000;
 
-/// The problem with its reason and remedy, where there is one.
+/// Formats a client error, with the API problem's code, status and detail if it has one.
 pub fn describe_error(error: &ClientError) -> String {
     match error.problem() {
         Some(problem) => format!("{} ({}): {}", problem.code, problem.status, problem.detail),

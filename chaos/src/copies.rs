@@ -53,8 +53,8 @@ pub fn put_back(city: &mut Testbed, name: &str) -> Result<()> {
     city.spawn_scpd(name)
 }
 
-/// Restores at the worst moment: `behind`, which was off since the backup, returns, and `complete`, which has
-/// all entries, stops. No node may lead until `complete` is back.
+/// Restores server `name` from its backup while no up-to-date node runs: kills `complete`, which has all Raft entries, and starts
+/// `behind`, which has been off since the backup. Checks that neither outdated node becomes leader, then restarts `complete`.
 pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: &str) -> Result<()> {
     city.signal(complete, Signal::KILL)?;
     city.wait_for_end(complete)?;
@@ -73,7 +73,8 @@ pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: 
     city.spawn_scpd(complete)
 }
 
-/// Starts a copy of a node on another server, which must refuse to take part; every member names both.
+/// Copies the data directory of server `of` to server `on`, and starts it there. Checks that the clone exits,
+/// and that the other members warn with both servers' addresses.
 pub fn clone(city: &mut Testbed, of: &str, on: &str) -> Result<String> {
     save(city, of)?;
     stop(city, on)?;

@@ -103,7 +103,7 @@ pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
     Ok(database)
 }
 
-/// Commits a row that no check counts, through the proxy of this server.
+/// Commits an extra row through this server's database proxy. The consistency checks ignore the row.
 pub fn commit_through(city: &Testbed, server: &str) -> Result<()> {
     let found = find(city, server).context("nobody knows the database")?;
     let engine = if found.engine == "postgres" { Engine::Postgres } else { Engine::Mysql };
@@ -118,7 +118,7 @@ fn find(city: &Testbed, asked: &str) -> Option<v1::Database> {
     found.ok().map(|database| database.spec)
 }
 
-/// Whether both replicas follow the primary and have everything.
+/// Fails unless both replicas follow the primary and have caught up.
 pub fn whole(city: &Testbed) -> Result<()> {
     let members =
         city.members.keys().find_map(|name| find(city, name)).context("nobody knows the database")?.members;
@@ -146,7 +146,7 @@ pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
         return Some("nobody was told what is in the database".into());
     }
     let is_old = |(greatest, asked_at): &&Row| {
-        // The rows are sorted, because one client writes them in order.
+        // Binary search is valid: a single client writes the rows in order, so they are sorted by acknowledgement time.
         let known = told.partition_point(|(_, told_at)| told_at < asked_at);
         told[..known].last().is_some_and(|(number, _)| number > greatest)
     };

@@ -29,14 +29,14 @@ use crate::scenario::Way;
 
 /// Number of the NFQUEUE, the same on each server.
 const QUEUE: u16 = 7;
-/// Packets held at once. A city under load sends some thousands a second.
+/// Maximum number of packets in the delay queue. A city under load sends a few thousand per second.
 const HELD_MAX: u32 = 1 << 16;
 /// Bytes of each packet that are copied to user space. They are never inspected.
 const COPIED_BYTES: u16 = 64;
 /// Resolution of a delay.
 const GRAIN: Duration = Duration::from_millis(1);
 
-/// How late a packet is.
+/// The delay to add to each packet.
 #[derive(Debug, Clone, Copy)]
 pub struct Late {
     pub by: Duration,

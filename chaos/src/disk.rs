@@ -54,7 +54,7 @@ pub fn slow_down(group: &str, pid: u32, dir: &Path, writes_per_second: u32) -> R
     let controller = Controller::find()?;
     let root = controller.root();
     if controller == Controller::Io {
-        // In version 2 a group has only those controllers that the one above it hands down.
+        // In cgroup v2, a cgroup can use the `io` controller only if its parent enables it.
         fs::write(root.join("cgroup.subtree_control"), "+io")
             .context("the controller io cannot be enabled")?;
     }

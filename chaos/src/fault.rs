@@ -49,7 +49,7 @@ pub fn inject(
     match step.fault {
         Fault::Renumber => return operator::renumber(city, targets).map(|()| None),
         Fault::LoseForGood => return operator::lose(city, targets).map(|()| None),
-        // This fault needs the guest's records: see `run::replicas`.
+        // `run::replicas` injects this fault, because it needs to follow the writes of the test guest.
         Fault::DamageReplica => return Ok(None),
         Fault::Reinstall => return release::reinstall(city, targets).map(Some),
         Fault::PowerCut if step.replica_behind_ms > 0 => {
@@ -188,7 +188,7 @@ pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<
     Ok((!notes.is_empty()).then(|| notes.join("; ")))
 }
 
-/// Starts all targets before waiting for any: a majority comes up together or not at all.
+/// Restarts the target servers. All are started before any is awaited, because they may need each other for a quorum.
 fn start_again(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<()> {
     for name in targets {
         match step.fault {
@@ -226,7 +226,7 @@ fn start_again(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<()
     Ok(())
 }
 
-/// In a city of three: the other two, always in the same order.
+/// Returns the two members other than `name` in a city of three, always in the same order.
 fn two_others(city: &Testbed, name: &str) -> Option<(String, String)> {
     let mut others = city.members.keys().filter(|other| *other != name).cloned();
     others.next().zip(others.next())
@@ -306,7 +306,7 @@ fn takes_changes(city: &Testbed, name: &str) -> String {
     }
 }
 
-/// Fills the data directory. It is in memory, so a large one is shrunk first.
+/// Fills the server's data directory. It is a tmpfs, so a large one is shrunk first to save memory.
 fn fill_disk(city: &Testbed, name: &str) -> Result<()> {
     let disk = rustix::fs::statvfs(city.server(name)?.path(DATA_DIR)?)?;
     let used_mib = ((disk.f_blocks - disk.f_bfree) * disk.f_frsize) >> 20;
@@ -328,7 +328,7 @@ fn fill(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A node refuses to start within this time, or has started.
+/// How long to wait for a node with corrupted data to exit. If it still runs after this time, it counts as started.
 const REFUSES_WITHIN: Duration = Duration::from_secs(20);
 
 /// Stops `scpd`, flips a byte in the middle of the file's data, restarts `scpd`, and describes the outcome.

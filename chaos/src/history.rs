@@ -22,7 +22,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum What {
-    /// A write to a project's register.
+    /// A write to a register. Each project's VM quota serves as one register for the linearizability check.
     Write {
         register: String,
         value: u64,

@@ -21,7 +21,7 @@ pub struct Holding {
     pub applied: u64,
     /// Id and name of every department.
     pub departments: Vec<(String, String)>,
-    /// Value of each register.
+    /// Value of each register, that is, each test project's VM quota.
     pub registers: BTreeMap<String, u64>,
     /// The node's other resources, as one text per list.
     pub lists: BTreeMap<&'static str, String>,

@@ -115,7 +115,7 @@ mod disk;
 pub mod fault;
 pub mod history;
 pub mod judge;
-/// Linearizability of registers: the one checker, shared as a file (see Cargo.toml for why).
+/// The linearizability checker, whose source file is shared with `sim/`. Cargo.toml explains why.
 #[path = "../../sim/src/linear.rs"]
 mod linear;
 mod lists;

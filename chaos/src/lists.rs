@@ -26,7 +26,8 @@ async fn ask(client: &Client) -> ClientResult<Vec<(&'static str, Value)>> {
     let query = || ListQuery { limit: Some(LIMIT_MAX), ..ListQuery::default() };
     let mut nodes = value(collect(query(), |query| client.list_nodes(query)).await?);
     for node in nodes.as_array_mut().into_iter().flatten() {
-        // Roles and liveness are each node's local view. Leadership is checked by terms instead.
+        // Exclude Raft roles and liveness from the comparison, because each node reports its own view of
+        // them. Leadership is checked separately, from the Raft terms.
         (node["role"], node["live"]) = (Value::Null, Value::Null);
     }
     Ok(vec![

@@ -41,7 +41,7 @@ pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Pause between two losses, in which all surviving servers receive every acknowledged change.
+/// Pause between the destruction of two servers, so that the survivors receive every acknowledged change.
 const BETWEEN_LOSSES: Duration = Duration::from_secs(2);
 
 /// Destroys servers and their disks, one after the other, until the quorum is lost. One survivor continues

@@ -106,22 +106,23 @@ pub fn describe_downgrade(city: &Testbed, name: &str) -> String {
     }
 }
 
-/// A VM that was restarted although nobody touched it.
+/// An unrequested restart of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub text: String,
-    /// The leader's release at the time of the restart.
+    /// The `scpd` release that the Raft leader ran when the VM was restarted.
     pub led: Release,
 }
 
-/// The VM processes that started after `since`, each with the leader's release.
+/// Returns the VM processes that started after `since`, each with the `scpd` release that the leader ran then.
 pub fn moves(
     since: Micros,
     vms: &[VmSighting],
     sightings: &[Sighting],
     release: impl Fn(&str) -> Release,
 ) -> Vec<Move> {
-    // A VM that is not seen for a moment has a second sighting with the epoch of its first.
+    // A VM that the polls miss for a moment is recorded twice, with the same server and epoch. Only its first
+    // sighting counts as a start.
     let is_new = |it: &&VmSighting| {
         let same =
             |other: &&VmSighting| (&other.vm, &other.server, other.epoch) == (&it.vm, &it.server, it.epoch);
@@ -142,8 +143,8 @@ pub fn moves(
     vms.iter().filter(is_new).map(tell).collect()
 }
 
-/// Installs the same binary as a new file, as an upgrade does, and restarts `scpd` on these servers. The
-/// processes that outlive `scpd` must be replaced, and heads gracefully.
+/// Installs the same binary as a new file, as an upgrade does, and restarts `scpd` on these servers. Checks that the
+/// volume heads, gateways and proxies, which outlive `scpd`, are replaced too, and that the heads close gracefully.
 pub fn reinstall(city: &mut Testbed, servers: &[String]) -> Result<String> {
     let processes = |city: &Testbed| {
         let parts = [Part::Head, Part::Gate, Part::Proxy];

@@ -16,7 +16,7 @@ pub struct Blow {
     pub at: Micros,
     /// When the fault was reverted.
     pub back: Micros,
-    /// When the city was healthy again; none when nobody waited for it.
+    /// When the city was healthy again; `None` if the step did not wait for recovery.
     pub healthy: Option<Micros>,
     /// The longest time without an acknowledged change, from the fault until healthy.
     pub unavailable: Micros,
@@ -26,9 +26,9 @@ pub struct Blow {
     pub declared: Option<Micros>,
     /// Time from the fault to the first new VM process; `None` if no VM was started.
     pub restarted: Option<Micros>,
-    /// How long a VM had two processes that could run, until the city was healthy; none where there are no VMs.
+    /// How long a VM ran in two processes at once, between the fault and the recovery; `None` if the scenario has no VMs.
     pub ran_twice: Option<Micros>,
-    /// The longest time without an acknowledged row, until healthy; `None` without a database.
+    /// The longest time without an acknowledged database write, between the fault and the recovery; `None` without a database.
     pub database: Option<Micros>,
     pub note: Option<String>,
 }
@@ -42,7 +42,7 @@ pub struct Report {
     pub writes: usize,
     pub reads: usize,
     pub creations: usize,
-    /// Changes whose answer never came.
+    /// Number of write requests that got no response, so their outcome is unknown.
     pub unknown: usize,
     pub blows: Vec<Blow>,
     pub violations: Vec<String>,
@@ -78,7 +78,7 @@ impl Spread {
     }
 }
 
-/// A measurement's name, and the function that reads it from a `Blow`.
+/// A measurement's name, and the function that reads it from an injected fault's results.
 type Measure = (&'static str, fn(&Blow) -> Option<Micros>);
 
 const MEASURES: [Measure; 6] = [

@@ -62,7 +62,7 @@ pub struct Played {
     pub record: Record,
 }
 
-/// Runs a scenario file. An error is not a verdict: it means that the run could not finish.
+/// Runs a scenario file. Violations are listed in the report; an `Err` means that the run could not finish.
 pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let scenario = Scenario::read(path, options.short)?;
     eprintln!("\n{}: {}\n  seed {}", scenario.name, scenario.about, options.seed);
@@ -142,18 +142,19 @@ fn keep(city: &Testbed, scenario: &str, options: &Options) -> Result<PathBuf> {
 struct Run {
     city: Testbed,
     clock: Clock,
-    /// Milliseconds since 1970 when the run's clock began: the servers share this machine's clock.
+    /// Start of the run, in milliseconds since 1970. It is comparable with the servers' timestamps, because
+    /// they share this machine's clock.
     wall_ms: u64,
     random: StdRng,
     /// Watches the VM processes, if the scenario has VMs.
     vms: Option<VmWatch>,
-    /// Watches the guest's records, if it writes any.
+    /// Tracks the test records that the first VM writes to its disk, if the scenario enables them.
     records: Option<RecordWatch>,
     /// The database under test, if any.
     database: Option<Database>,
     /// The database's acknowledged rows.
     rows: Vec<Row>,
-    /// When a primary that was cut off got a row that nobody else has.
+    /// When a test row was written to a partitioned primary, which could not replicate it.
     lone_row_at: Option<Timestamp>,
     /// The time up to which VM restarts have been checked.
     vms_seen: Micros,
@@ -194,7 +195,7 @@ impl Run {
             load.add_node(name, self.city.api_address(name)?)?;
         }
         wait_until(SOON, || (load.last_acknowledged() > 0).then_some(())).context("no change is answered")?;
-        // By now every VM has been seen.
+        // All VMs have started by now, so any later VM process counts as a restart.
         self.vms_seen = self.clock.now();
         for step in &scenario.steps {
             self.step(step, &load)?;
@@ -332,7 +333,8 @@ impl Run {
         Ok(())
     }
 
-    /// Describes VM restarts since the last check, with the leader's release. With `vms_stay` they are violations.
+    /// Describes the VM restarts since the last check, each with the `scpd` release that the leader ran. They
+    /// count as violations if the step sets `vms_stay`.
     fn moved(&mut self, step: &Step) -> Option<String> {
         let since = std::mem::replace(&mut self.vms_seen, self.clock.now());
         let vms = self.vms.as_ref()?.sightings(&self.city.servers.names());
@@ -349,7 +351,7 @@ impl Run {
     /// Collects node-down events. A city under load retains events for only a minute.
     fn note_downs(&mut self) {
         if self.city.clocks.is_some() {
-            // Events carry the leader's time, which differs from the run's clock.
+            // This scenario shifts the servers' clocks, so event timestamps cannot be converted to the run's clock.
             return;
         }
         let query = EventQuery {
@@ -375,8 +377,8 @@ impl Run {
         downs.map(|(down, _)| down - at).min()
     }
 
-    /// Reads each node's local state at the same index. Clients have stopped, but the city's own changes can
-    /// make several attempts necessary.
+    /// Reads every node's local state at the same applied Raft index. This can take several attempts, because
+    /// the city commits changes of its own even after the clients have stopped.
     fn holdings(&mut self, registers: &[String]) -> Result<Vec<Holding>> {
         let names: Vec<_> = self.city.members.keys().cloned().collect();
         let mut last = Vec::new();
@@ -413,7 +415,7 @@ impl Run {
             Ok(values)
         })?;
         let lists = lists(&self.city, name)?;
-        // What was read while the node was catching up belongs to no index.
+        // If the node applied more entries during the reads, the results are not a consistent snapshot.
         ensure!(self.city.status(name)?.applied_index == applied, "{name} still applies what was committed");
         Ok(Holding {
             node: name.into(),
@@ -453,7 +455,7 @@ impl Run {
         let mut blows = std::mem::take(&mut self.blows);
         let begins: Vec<_> = blows.iter().skip(1).map(|blow| blow.at).chain([end]).collect();
         for (blow, next) in blows.iter_mut().zip(begins) {
-            // A fault without a wait for recovery lasts until the next fault.
+            // If the step did not wait for recovery, measure the fault's effects up to the next fault.
             let until = blow.healthy.unwrap_or(next);
             blow.unavailable = longest_gap(&acknowledged, blow.at, until);
             blow.database = self.database.as_ref().map(|_| longest_gap(&rows, blow.at, until));

@@ -29,21 +29,22 @@ pub struct Scenario {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CityPlan {
-    /// Nodes of the city at the beginning.
+    /// Initial number of nodes in the city.
     pub nodes: usize,
     /// Number of further servers that run `scpd` outside the city, for `join`.
     pub spare: usize,
-    /// Size of each data directory, which is a tmpfs then; without it, a directory of this machine's disk.
+    /// If set, each server's data directory is a tmpfs of this size. Otherwise it is on this machine's disk.
     pub disk_mib: Option<u64>,
-    /// Real virtual machines: v1, v2, …
+    /// Number of real VMs to create, named v1, v2 and so on.
     pub vms: usize,
     /// Whether the first VM continuously writes records to its disk.
     pub records: bool,
-    /// A real database, written to all the time.
+    /// If set, a database with this engine is created, and a client writes to it continuously.
     pub database: Option<Engine>,
-    /// All servers begin with the released `scpd`: for `upgrade`.
+    /// Whether all servers start with the previously released `scpd`, so that `upgrade` steps can replace it.
     pub released: bool,
-    /// The city has a recovery code, so its data is encrypted. After each step all servers must be unlocked and hold a share.
+    /// Whether encryption at rest is enabled. After each step, every server must then have unlocked the
+    /// city's secret and hold a share of it.
     pub encrypted: bool,
 }
 
@@ -73,11 +74,12 @@ impl CityPlan {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Load {
-    /// Number of registers in use at a time.
+    /// Number of registers in use at a time. A register is a project's VM quota, which clients write and read
+    /// to check linearizability.
     pub registers: usize,
-    /// Writers of each register.
+    /// Number of writing clients per register.
     pub writers: usize,
-    /// Readers of each register.
+    /// Number of reading clients per register.
     pub readers: usize,
     /// Clients that create departments.
     pub creators: usize,
@@ -125,7 +127,7 @@ pub struct Step {
     /// `power_cut` of the primary: how far one replica lags. The other replica must take over.
     #[serde(default)]
     pub replica_behind_ms: u64,
-    /// `crash`, `hang`: which processes of the server.
+    /// `crash`, `hang`: the kind of process to kill or stop, such as `head` or `proxy`.
     pub process: Option<String>,
     /// `hang`: time limit until the processes are gone and the guest or database accepts writes again.
     pub replaced_within_ms: Option<u64>,

@@ -12,7 +12,7 @@ use crate::{
     watch::Sighting,
 };
 
-/// Everything that a record is made of.
+/// The observations of a run from which its `Record` is built.
 pub struct Sources<'a> {
     pub scenario: &'a Scenario,
     pub report: &'a Report,
@@ -59,7 +59,7 @@ pub fn record(sources: &Sources) -> Record {
 fn facts(Sources { scenario, report, .. }: &Sources) -> Vec<(String, String)> {
     let Report { seed, took, writes, reads, creations, unknown, .. } = report;
     let requests = format!("{writes} writes, {reads} reads, {creations} creations, {unknown} unanswered");
-    // The fields' own names, as the scenario writes them.
+    // Strip the type name and braces from `Debug` output. The remaining field names are those of the scenario file.
     let fields = |text: String| text.split_once('{').map_or(text.clone(), |(_, rest)| rest.replace('}', ""));
     [
         ("about", scenario.about.clone()),
@@ -109,7 +109,7 @@ const CLOCK_RIGHT: &str = "+0 s";
 
 fn strike(record: &mut Record, blow: &Blow) {
     let Blow { seen, targets, at, back, healthy, note, .. } = blow;
-    // A clock that was moved stays so until it is moved back.
+    // A clock fault lasts beyond its step, until a later step sets the clock right again.
     let (moves_clock, is_right) = (*seen == Some(Seen::Clock), note.as_deref() == Some(CLOCK_RIGHT));
     let note = note.as_ref().map_or(String::new(), |note| format!(": {note}"));
     let text = format!("{} {}{note}", blow.fault, targets.join(" "));
@@ -135,7 +135,7 @@ fn strike(record: &mut Record, blow: &Blow) {
     }
 }
 
-/// Converts the polled samples into the record's status changes.
+/// Converts the polled Raft status samples into timeline events, such as changes of a node's role or term.
 fn stand(record: &mut Record, sightings: &[Sighting]) {
     let mut last: BTreeMap<&str, (Role, u64)> = BTreeMap::new();
     for Sighting { at, node: name, term, leads, applied, .. } in sightings {

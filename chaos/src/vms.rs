@@ -65,7 +65,8 @@ pub fn supply(city: &Testbed, guest: &Path, plan: &CityPlan) -> Result<()> {
     wait_until(SOON, running).context("the VMs do not run")
 }
 
-/// Stops the VMs of a server and starts them again. The disk of each is a volume then, whichever release made it.
+/// Stops the VMs of a server and starts them again. This also turns local disks that an earlier release
+/// created into replicated volumes.
 pub fn restart(city: &Testbed, server: &str) -> Result<()> {
     let all = places(city, server)?;
     let ours = all.into_iter().filter(|(_, (_, node))| node.as_deref() == Some(server)).map(|(id, _)| id);
@@ -132,13 +133,15 @@ fn misplaced(city: &Testbed) -> Result<Option<String>> {
             return Ok(Some(format!("vm {id} is {phase:?} on {node:?}, and has processes on {on:?}")));
         }
     }
-    // An unknown epoch would silently disable the epoch check.
+    // Require every process's epoch to be known. Otherwise the check for two processes with the same epoch
+    // would pass without testing anything.
     let unknown = processes.iter().find(|(process, _)| epoch(process).is_none());
     Ok(unknown
         .map(|(process, on)| format!("vm {} runs on {on} with an epoch that cannot be read", process.uuid)))
 }
 
-/// Reports a VM that missed `vms_back_ms`. `restarted` is the time from the fault to the first new VM process.
+/// Returns a violation unless a VM was restarted within the step's `vms_back_ms` after its server was lost.
+/// `restarted` is the time from the fault to the first new VM process.
 pub fn late(step: &Step, restarted: Option<Micros>) -> Option<String> {
     let (word, within_ms) = (step.fault.word(), step.vms_back_ms?);
     let Some(after_ms) = restarted.map(|after| after / 1000) else {
@@ -161,7 +164,7 @@ fn ours(city: &Testbed, processes: Vec<VmProcess>) -> Vec<(VmProcess, String)> {
     processes.into_iter().filter_map(|process| Some((process.clone(), on(&process)?.name.clone()))).collect()
 }
 
-/// A VM's process on a server, as long as it was seen.
+/// An interval during which a VM's process was observed on a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
     /// The VM's id.
@@ -179,7 +182,7 @@ type Span = (Micros, Micros);
 /// A process that was not seen for this long (three polls) did not run meanwhile.
 const UNSEEN_MAX: Micros = 150_000;
 
-/// Ids and names of all VMs; none if nobody answers.
+/// Ids and names of all VMs; empty if no node responds.
 pub fn names(city: &Testbed) -> Vec<(String, String)> {
     let ask =
         |name: &String| city.ask(name, |client| async move { client.list_vms(ListQuery::default()).await });
@@ -187,7 +190,7 @@ pub fn names(city: &Testbed) -> Vec<(String, String)> {
     vms.into_iter().flat_map(|vms| vms.items).map(|vm| (vm.id, vm.name)).collect()
 }
 
-/// The epoch that a process runs with: it is in the definition that libvirt keeps of it on its server.
+/// Reads the epoch of a VM process from its libvirt domain definition.
 fn epoch(process: &VmProcess) -> Option<u64> {
     let VmProcess { pid, uuid, .. } = process;
     let definition = fs::read_to_string(format!("/proc/{pid}/root/etc/libvirt/qemu/scp-{uuid}.xml")).ok()?;
@@ -206,11 +209,11 @@ fn twins(running: &[(u64, &VmProcess)]) -> Option<String> {
 /// The observations of VM processes so far.
 #[derive(Debug, Default)]
 struct Seen {
-    /// From when to when each process ran, by pid and namespace, with its VM.
+    /// For each process, keyed by pid and namespace: its VM, and the intervals in which it ran.
     spans: BTreeMap<(u32, u64), (String, Vec<Span>)>,
     /// When each process was first seen, by pid.
     first: BTreeMap<u32, Micros>,
-    /// From when to when a VM had two processes that could run.
+    /// The intervals in which a VM ran in two processes at once.
     doubles: Vec<(Micros, Micros)>,
     /// Each process's epoch, by pid.
     epochs: BTreeMap<u32, u64>,

@@ -12,7 +12,7 @@ fn find(city: &Testbed) -> Result<Resource<Volume>> {
     city.members.keys().find_map(ask).context("nobody knows the VM's disk")
 }
 
-/// Follows the guest from its first record on.
+/// Starts tracking the test records that the guest writes to its disk, beginning with the first.
 pub fn watch(city: &Testbed) -> Result<RecordWatch> {
     let vm = find(city)?.spec.vm.context("the disk belongs to no VM")?;
     let records = RecordWatch::start(&city.servers, &vm.id)?;

@@ -154,7 +154,8 @@ mod tests {
         let back = told(&[("a", 5, true), ("a", 4, false), ("a", 4, false)]);
         assert_eq!(back, ["n1 led in term 5 and is back in term 4"]);
         assert!(told(&[("a", 5, true), ("a", 5, false), ("a", 7, true)]).is_empty());
-        // No violation: another node on the same server, and a term in which the node did not lead.
+        // Neither case is a violation: `b` is a new node on the same server, and `a` falls back only from
+        // term 6, in which it was not leader.
         assert!(told(&[("a", 5, true), ("b", 1, false), ("a", 6, false), ("a", 5, false)]).is_empty());
     }
 }

@@ -44,8 +44,8 @@ use crate::{
     scenario::Load,
 };
 
-/// One node's time to answer before the next is asked: short, so that the gap in the acknowledgements is
-/// the city's and not the client's; several times what an answer takes on a busy machine.
+/// Timeout of an attempt at one node, after which the client tries the next. It is short, so that waiting for a dead
+/// node does not inflate the measured outage, but still several times the response time on a busy machine.
 const TRY_WITHIN: Duration = Duration::from_millis(500);
 /// Time limit of a request with its retries, longer than any outage except the deliberate ones.
 const REQUEST_WITHIN: Duration = Duration::from_secs(20);
@@ -55,7 +55,8 @@ const LOGIN_WITHIN: Duration = Duration::from_secs(5);
 const LOGINS_MAX: u32 = 20;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Lifetime of a register: some hundred requests at the usual load.
+/// How long clients use one register (a project's VM quota) before they switch to a new one. That is a few
+/// hundred requests at the usual load.
 pub const REGISTER_LIFE: Duration = Duration::from_secs(10);
 
 struct Shared {
@@ -65,14 +66,14 @@ struct Shared {
     /// The clock with which clients validate certificates.
     time: Arc<dyn TimeProvider>,
     stop: AtomicBool,
-    /// The access token: none at first, and it ends when the node that signed it leaves.
+    /// The access token; empty before the first login. It becomes invalid when the node that signed it leaves the city.
     token: tokio::sync::Mutex<String>,
-    /// Clients of the nodes that may be asked, by server; without a token.
+    /// An API client for each node that gets requests, with its server's name. These clients have no access token.
     nodes: Mutex<Vec<(String, Client)>>,
     history: Mutex<History>,
     /// Source of unique values and names, which also rotates the first node to try.
     counter: AtomicU64,
-    /// Projects that are registers, by id.
+    /// Ids of the projects whose VM quota serves as a register for the linearizability check.
     registers: Mutex<BTreeSet<String>>,
     /// The database under test, if any.
     database: Option<Database>,
@@ -94,7 +95,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts the clients in their network namespace, with no nodes yet.
+    /// Starts the clients in their network namespace. They have no nodes to contact until `add_node` is called.
     pub fn start(load: &Load, city: &Testbed, clock: Clock, database: Option<Database>) -> Result<Self> {
         let shared = Arc::new(Shared {
             load: load.clone(),
@@ -249,7 +250,7 @@ impl Shared {
         }
     }
 
-    /// Gets a new token, unless another client has already replaced `used`.
+    /// Logs in again, unless another client has already replaced the rejected token `used`.
     async fn log_in(&self, client: &Client, used: &str) {
         let mut token = self.token.lock().await;
         if *token != used {
@@ -357,7 +358,7 @@ impl Shared {
                 let register = register.clone();
                 async move { client.get_quota(&register).await }
             };
-            // Record only a read's last attempt: a narrower interval proves more.
+            // Record only a read's last attempt, because a shorter time interval makes the linearizability check stricter.
             let (outcome, begun, tries) = self.ask(read).await;
             let ended = Some(self.clock.now());
             let what = match outcome {
@@ -419,9 +420,9 @@ impl Shared {
     }
 }
 
-/// A public key of all zeros, as OpenSSH writes it; its comment is the ballast.
+/// An all-zero public key in OpenSSH's format. A long comment is appended to it to make the Raft entry large.
 const BALLAST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// A key's line may have 8 KiB.
+/// Size of the padding in each public key, just below the API's limit of 8 KiB for a key.
 const BALLAST_BYTES: usize = 8000;
 
 /// Whether the error means that the token is not, or no longer, valid.

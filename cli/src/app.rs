@@ -50,7 +50,7 @@ enum Door {
 pub struct App {
     pub global: Global,
     pub out: Out,
-    /// Another city, which is queried through this one.
+    /// The name of a partner city to query. Requests reach it through the city that `scpctl` is connected to.
     pub city: Option<String>,
     client: OnceCell<Client>,
     /// Seconds that slow work has added to the default of `--timeout`.
@@ -91,7 +91,7 @@ impl App {
         self.client.get_or_try_init(|| self.connect()).await
     }
 
-    /// The project to work in: the option's, else the context's.
+    /// The project to work in: from `--project`, or else from the saved context.
     pub fn project(&self) -> Option<String> {
         if self.global.project.is_some() {
             return self.global.project.clone();
@@ -112,7 +112,7 @@ impl App {
         v1::ListQuery { project, ..v1::ListQuery::default() }
     }
 
-    /// The socket of this server's `scpd`: the option's, else that of the context `init` or `join` made.
+    /// The socket of this server's `scpd`: from `--socket`, or else from the context that `init` or `join` saved.
     pub fn socket(&self) -> PathBuf {
         let of_context = || {
             let store = self.store().ok()?;
@@ -145,7 +145,8 @@ impl App {
         Ok(self.with_slow_deadline(self.client().await?.clone()).with_quorum_deadline(DEADLINE))
     }
 
-    /// Unlike [`Self::slow_client`], also waits that long for a quorum: for a step in the middle of long work.
+    /// Gives a client the deadline of slow requests. Unlike [`Self::slow_client`], it also waits that long
+    /// for a quorum, so that a brief outage does not abort a long command halfway.
     pub fn with_slow_deadline(&self, client: Client) -> Client {
         client.with_slow_answers().with_deadline(SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout)))
     }
@@ -307,12 +308,12 @@ impl App {
     }
 }
 
-/// Reads an environment variable that replaces a context; `None` if it is empty.
+/// Reads an environment variable that overrides a setting of the saved context; `None` if it is empty.
 fn of_environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// `host:port` of a node's HTTPS.
+/// Converts a node's address to the `host:port` of its HTTPS API.
 pub fn address(text: &str) -> String {
     address::read(text).with_port(API_PORT)
 }

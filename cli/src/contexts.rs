@@ -43,7 +43,7 @@ pub struct Context {
     /// HTTPS addresses (`host:port`) of several nodes. The first that responds is used.
     #[serde(default)]
     pub nodes: Vec<String>,
-    /// The server's own socket, which root on a node uses without a token.
+    /// The local socket of `scpd`, through which a server's root user connects without a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn a_write_that_fails_leaves_the_old_file_whole() {
         let dir = tempfile::tempdir().unwrap();
-        // A directory in the file's place: the rename at the end fails, whoever runs the test.
+        // Put a directory at the file's path, so that the final rename fails even if the test runs as root.
         let path = dir.path().join("config.toml");
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join("kept"), "x").unwrap();

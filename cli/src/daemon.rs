@@ -87,7 +87,7 @@ impl Daemon {
         Ok(local)
     }
 
-    /// Whether an `scpd` is running but not listening yet. It locks its directory as soon as it starts.
+    /// Whether an `scpd` is running but not listening yet, detected by the lock that it takes on its data directory at startup.
     fn is_starting(&self) -> bool {
         let lock = self.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).join("lock");
         let Ok(inode) = std::fs::metadata(lock).map(|lock| lock.ino()) else { return false };
@@ -205,7 +205,7 @@ fn is_run_by_systemd() -> bool {
 }
 
 fn start_unit() -> Result<()> {
-    // Time limit for starting the unit. It waits for the network, for which systemd allows two minutes.
+    // Time limit for starting `scpd`'s systemd unit. The unit first waits for the network, which can take two minutes.
     const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
     match blocking::output(Command::new("systemctl").args(["start", "scpd"]), LIMIT) {
         Ok(output) if output.status.success() => Ok(()),

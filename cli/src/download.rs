@@ -38,7 +38,8 @@ fn digest(text: &str) -> Option<String> {
     ([64, 128].contains(&hex.len()) && hex.bytes().all(|c| c.is_ascii_hexdigit())).then(|| hex.to_owned())
 }
 
-/// A file's digest in a list as `sha256sum` writes it, with or without `--tag`, or in a file with nothing but the digest.
+/// Finds the digest of the file `name` in a checksum file. Accepts the output of `sha256sum`, with or without
+/// `--tag`, or a bare digest.
 fn digest_in(list: &str, name: &str) -> Option<String> {
     let of_line = |line: &str| {
         let (listed, hex) = match line.rsplit_once(") = ") {
@@ -74,8 +75,8 @@ async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Returns the file's expected digest. `checksum` is a digest, or the URL or file of a list. Without it, the
-/// lists next to the file are searched.
+/// Returns the file's expected digest. `checksum` is a digest, or the URL or path of a checksum file. If it
+/// is `None`, the usual checksum files beside the download are tried.
 async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
     let name = file_name(file);
     let missing = |what: String| {

@@ -19,7 +19,7 @@ tokio::task_local! {
     static SAID: RefCell<Vec<u8>>;
 }
 
-/// Buffers bytes meant for stdout if they belong to one of several cities' responses.
+/// Buffers output instead of printing it while a command runs for several cities. Returns whether it buffered the bytes.
 pub fn kept(bytes: &[u8]) -> bool {
     SAID.try_with(|said| said.borrow_mut().extend_from_slice(bytes)).is_ok()
 }
@@ -59,7 +59,7 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
 async fn ask(app: &App, city: String, matches: &ArgMatches) -> Answer {
     let asking = async {
         let app = app.of_city(&city);
-        // The command line has already been parsed once.
+        // Build a separate `Command` for this city. This should not fail, because the same arguments were parsed at startup.
         let command = Cli::from_arg_matches(matches).map(|cli| cli.command);
         let done = match command {
             Ok(command) => crate::run(command, &app).await,

@@ -24,7 +24,7 @@ pub fn reference(path: &Path) -> String {
     path.as_os_str().as_encoded_bytes().iter().copied().map(char::from).collect()
 }
 
-/// The path of a [`reference`].
+/// Decodes a path that [`reference`] encoded.
 pub fn path_of(reference: &str) -> PathBuf {
     OsString::from_vec(reference.chars().map(|it| it as u8).collect()).into()
 }

@@ -2,8 +2,8 @@
 
 pub const FILE: &str = "/etc/default/scpd";
 
-/// Returns the command that restarts `scpd` with these options. It keeps the other flags, because without its
-/// `--data-dir` the daemon would have no city.
+/// Returns the command that restarts `scpd` with these options. It preserves the other flags, because without
+/// its `--data-dir` the daemon would not find the city's data.
 pub fn restart_with(options: &[(&str, &str)]) -> String {
     let flags = changed(&std::fs::read_to_string(FILE).unwrap_or_default(), options);
     format!("echo 'SCPD_FLAGS={}' > {FILE} && systemctl restart scpd", flags.replace('\'', r"'\''"))

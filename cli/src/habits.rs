@@ -67,7 +67,7 @@ fn begins(words: &[&str], pattern: &str) -> bool {
     wanted.all(|(at, choices)| words.get(at).is_some_and(|word| is_among(word, choices)))
 }
 
-/// Rewrites a command from another tool in our order: the noun first, and as one word.
+/// Rewrites another tool's command in `scpctl`'s word order: the resource kind first, as a single word.
 fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
     let line = |head: &[&str], rest: &[&str]| [&["scpctl"][..], head, rest].concat().join(" ");
     let (first, rest) = words.split_first()?;
@@ -119,7 +119,7 @@ fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
 pub fn explain_usage(mut error: clap::Error) -> clap::Error {
     let typed: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into()).collect();
     if error.kind() == ErrorKind::UnknownArgument {
-        // Drop clap's advice to pass an unknown option as a value, which would make it an object's name.
+        // Drop clap's tip to pass an unknown option as a positional value, because it would then be taken for an object's name.
         error.remove(ContextKind::Suggested);
     }
     if let Some(tip) = tip(&error, &typed) {

@@ -1,4 +1,4 @@
-//! `scpctl` as the host of waits, and of the workflows that a city cannot run as operations.
+//! Implements `Host` for `scpctl`, which runs waits, and workflows that the servers cannot run.
 
 use std::{
     fs::File,
@@ -78,14 +78,14 @@ impl Host for App {
 
 fn run_limited(job: &Job, context: &dyn Context, limit: Limit) -> Result<Outcome> {
     match blocking::with_limit(limit, || job.run(context)) {
-        // Keep the job's reasons, which state how much was imported.
+        // Report why the program was killed, but keep the details of the job's error, which state how much was imported.
         (Err(error), Some(killed)) => Err(CliError { what: killed.to_string(), ..error }
             .remedy("check whether another session holds a lock. For a slower statement, add --timeout 24h")),
         (outcome, _) => outcome,
     }
 }
 
-/// The purpose of a connection. The city records it as an export, unless it only loads a dump.
+/// The purpose of a database tunnel. The city records each tunnel as a data export, unless it only imports a dump.
 #[derive(Clone, Copy)]
 pub enum Traffic {
     Any,
@@ -142,7 +142,7 @@ impl Context for ThisMachine {
         Some(&*self.file).filter(|it| it.is_dir())
     }
 
-    /// Opens the output file, which the caller has created with its mode.
+    /// Opens the output file, which the caller has already created with the right permissions.
     fn output(&self) -> io::Result<File> {
         File::options().write(true).truncate(true).open(&self.file)
     }
@@ -156,7 +156,7 @@ impl Context for ThisMachine {
     }
 
     fn print(&self, line: &[u8]) {
-        // The import goes on if nobody reads its output.
+        // Ignore a write error, so that a closed stdout does not abort the import.
         let _ = self.out.raw(line);
     }
 }

@@ -68,7 +68,7 @@ pub fn command() -> clap::Command {
 
 /// Runs one command line, and returns the process's exit code.
 pub fn main() -> u8 {
-    // clap ends the process itself for --help, --version and wrong usage (2).
+    // clap exits the process for `--help`, `--version` and usage errors (exit code 2).
     let matches =
         Cli::command().try_get_matches().unwrap_or_else(|error| habits::explain_usage(error).exit());
     let Cli { mut global, city, all_cities, command } =

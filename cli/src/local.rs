@@ -24,7 +24,8 @@ impl Local {
     pub fn new(socket: &Path) -> Result<Self> {
         let http = reqwest::Client::builder()
             .unix_socket(socket)
-            // The local client uses no TLS, and would otherwise fail on a server that has no CAs installed.
+            // Do not load the system's CAs. The Unix socket needs no TLS, and loading them fails on a server
+            // that has none installed.
             .tls_certs_only([])
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
@@ -37,8 +38,8 @@ impl Local {
         self.send(self.http.get("http://localhost/local/status")).await
     }
 
-    /// The outbound proxy with its login. Also `None` if this machine is not a server, or the user is not its
-    /// root.
+    /// Returns the city's outbound proxy with its credentials. `None` if there is no proxy, this machine is
+    /// not a server, or the caller is not the root user.
     pub async fn outbound_proxy(&self) -> Option<scp_model::outbound::OutboundProxy> {
         let request = self.http.get("http://localhost/local/outbound-proxy").timeout(CONNECT_TIMEOUT);
         request.send().await.ok()?.json().await.ok()

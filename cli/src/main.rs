@@ -1,4 +1,4 @@
-//! `scpctl`: see the library beside this file.
+//! Entry point of `scpctl`. The implementation is in `lib.rs`.
 
 use std::process::ExitCode;
 

@@ -45,8 +45,8 @@ fn to_time(at: &ZonedDateTime) -> Result<Time, String> {
 
 fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
     let at = parse(text, now)?;
-    // Refuse a time without a date that lies in the future: shortly after midnight, "23:50" does not mean
-    // today, nor does "Friday" mean the next one.
+    // Reject input without a date if it resolves to the future. A user who types "23:50" shortly after
+    // midnight, or "Friday", means a past time, but the parser picks the upcoming one.
     let moves_with = |step: SignedDuration| parse(text, &(now + step)).is_ok_and(|later| later != at);
     let is_undated =
         moves_with(SignedDuration::from_hours(7 * 24)) && !moves_with(SignedDuration::from_millis(1));
@@ -80,7 +80,8 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
     };
     let offset = zone.to_offset(now.timestamp());
     let at = read_at(offset)?;
-    // "2 hours ago" and "14:29 UTC" are the same instant in every zone. Anything else is a reading of the wall clock.
+    // Parse again with a slightly different UTC offset. If the instant is the same, as for "2 hours ago" or
+    // "14:29 UTC", the time zone is irrelevant. Otherwise the text is a local time.
     let nearby = Offset::from_seconds(offset.seconds() + 1).map_err(|error| error.to_string())?;
     if read_at(nearby)?.timestamp() == at.timestamp() {
         return Ok(at.with_time_zone(zone));

@@ -70,7 +70,8 @@ fn wrong(text: &str) -> Option<String> {
         } else if let Some(sub) = command.find_subcommand(core) {
             command = sub;
         } else if command.has_subcommands() {
-            // The noun is only known at run time. The API's remedies are tested below.
+            // Accept ordinary prose after `scpctl`, and the placeholder `X` for a subcommand that is only
+            // known at run time. A separate test covers the API's remedies.
             let prose = command.get_name() == "scpctl"
                 && (core == "X" || word.starts_with('(') || PROSE.contains(&core));
             return (!prose).then(|| format!("{} has no command {core:?}", command.get_name()));
@@ -113,8 +114,8 @@ fn lacking(text: &str) -> Option<String> {
     is_lacking.then(|| error.to_string().lines().take(2).collect::<Vec<_>>().join(" "))
 }
 
-/// Lists the incomplete commands in a remedy. One in backticks, or described as "the same" as before, is only
-/// a mention.
+/// Lists the commands in an error's remedy that lack a required argument. Skips commands in backticks or
+/// described as "the same", which are not meant to be pasted.
 fn lacking_in(text: &str) -> Vec<String> {
     let is_pasted = |(before, _): &(&str, &str)| !before.ends_with(['`', '"']) && !before.ends_with("same ");
     let lacking = |(_, rest): (&str, &str)| Some(format!("scpctl {}: {}", shown(rest), lacking(rest)?));
@@ -134,8 +135,8 @@ fn commands_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Whether the texts of a source file are checked as messages for users. Those of tests and developer tools
-/// are not. Neither are the state's, which are stored in every city and cannot change.
+/// Whether a source file's strings are checked as messages for users. Tests and developer tools are exempt.
+/// So is the state machine, whose messages are stored in every city and cannot change.
 fn is_told(path: &Path) -> bool {
     const OTHERS: [&str; 7] = ["tests", "xtask", "acceptance", "chaos", "servers", "sim", "state"];
     !path.iter().any(|part| OTHERS.iter().any(|other| part == *other))
@@ -151,7 +152,7 @@ fn wrong_in(text: &str) -> Vec<String> {
 struct Text {
     line: usize,
     value: String,
-    /// The text is a comment, which mentions commands that nobody pastes.
+    /// Whether the text is a doc comment. Commands in comments may be incomplete, because users do not paste them.
     is_doc: bool,
 }
 
@@ -247,7 +248,7 @@ fn wrong_in_markdown(text: &str) -> Vec<String> {
     found
 }
 
-/// Sources and documents under a folder, without what was built or is hidden.
+/// Collects the source files and documents under a folder, skipping build output and hidden entries.
 fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     let entries = std::fs::read_dir(folder).expect("the repository can be read");
     for path in entries.map(|entry| entry.expect("an entry can be read").path()) {
@@ -270,7 +271,7 @@ fn every_command_that_is_named_anywhere_can_be_typed() {
     files(root, &mut paths);
     let mut found = Vec::new();
     let mut commands = 0;
-    // The reference is generated from help texts, which are checked in their sources.
+    // Skip `docs/reference`. It is generated from help texts, which are already checked in the source files.
     let reference = root.join("docs/reference");
     for path in paths.iter().filter(|path| !path.ends_with(file!()) && !path.starts_with(&reference)) {
         let text = std::fs::read_to_string(path).expect("a source is text");

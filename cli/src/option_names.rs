@@ -8,7 +8,7 @@ use crate::{args::Cli, error::CliError, output, problem};
 /// Suffixes of API fields that give a unit or encoding. Options omit them, because the value has the unit.
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
-/// Fields whose option has another name, by the command that is run.
+/// API fields whose command-line option has a different name. Which entry applies depends on the command.
 const OTHER_NAMES: [(&str, &str); 16] = [
     ("background-mib", "background-rate"),
     ("maintenance", "for"),
@@ -44,7 +44,7 @@ pub fn typed(matches: &ArgMatches) -> Command {
 /// The option through which a field was given, or the field's own name if there is none.
 fn option(command: &Command, field: &str) -> String {
     let is_there = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
-    // For `grants[0].project`, the option that was typed is the list.
+    // Map a field inside a list, such as `grants[0].project`, to the list's option, `--grant`.
     if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
         return format!("--{list}");
     }
@@ -70,7 +70,7 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     let as_typed =
         |it: &InvalidField| InvalidField { field: option(command, &it.field), why: why(it), ..it.clone() };
     let renamed = Problem::invalid(problem.invalid.iter().map(as_typed).collect());
-    // The lines for the fields follow the one for the reason.
+    // In `why`, the lines about invalid fields come after the optional line with the reason.
     let lines = error.why.iter_mut().skip(problem.reason.iter().count());
     lines.zip(&renamed.invalid).for_each(|(line, it)| *line = problem::field_line(it));
     // Replace the summary too, unless it says more than the list of fields.

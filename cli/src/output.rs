@@ -72,7 +72,7 @@ impl Out {
         }
     }
 
-    /// Prints a workflow's note. Its warnings can be about data, so they are printed with `--quiet` too.
+    /// Prints a workflow's message. Warnings are printed even with `--quiet`, because they can concern the user's data.
     pub fn note(self, text: &str) {
         Self { quiet: self.quiet && !text.starts_with("warning: "), ..self }.talk(text);
     }

@@ -20,7 +20,7 @@ pub fn assignment(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.trim().into(), value.into()))
 }
 
-/// A disk size. Users who come from OpenStack type `20` and mean GiB.
+/// A disk size argument. A bare number means MiB, but OpenStack users type `20` for 20 GiB, so a small one causes a warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     mib: u64,
@@ -81,7 +81,7 @@ fn size(text: &str) -> Result<u64, String> {
         && part.bytes().all(|digit| digit.is_ascii_digit())
         && !whole.trim_start_matches('0').is_empty()
     {
-        // The separator is ambiguous: the number is a thousand times larger in some countries than in others.
+        // Reject a number such as `1,500`: depending on the country, the separator marks decimals or thousands.
         let unit = &typed[number.len()..];
         return Err(format!(
             "{text:?} can be read in two ways: write {whole}{part}{unit} or {whole}.{part}0{unit}"

@@ -13,7 +13,8 @@ use crate::{
 /// Maximum size of a key file. It exceeds any public key that OpenSSH writes, even in UTF-16.
 const KEY_FILE_BYTES_MAX: usize = 32 << 10;
 
-/// The line in a public key's file, or given in place of that file. A private key is refused before it leaves this machine.
+/// Reads an SSH public key. The argument is either a file's path or the key itself. A private key is refused
+/// before it leaves this machine.
 pub fn read_public(path: &Path) -> Result<String> {
     let given = path.to_string_lossy();
     let (text, name) = match ssh_key::is_key(&given) {

@@ -18,7 +18,7 @@ use crate::{
 
 /// The longest password that can be typed.
 const PASSWORD_BYTES_MAX: usize = 1024;
-/// Maximum size of a password file. A larger file cannot be one.
+/// Maximum size of a password file. A larger file is assumed to be the wrong file.
 const PASSWORD_FILE_BYTES_MAX: usize = 2 * PASSWORD_BYTES_MAX;
 
 /// Saved terminal settings, which are restored on drop.
@@ -81,7 +81,7 @@ fn first_line(text: &str, name: &str) -> Result<String> {
     }
 }
 
-/// Prompts for another secret at the terminal. `option` is how to give it without a terminal.
+/// Prompts for a secret at the terminal. `option` names the command-line option to suggest if there is no terminal.
 pub fn secret(prompt: &str, option: &str) -> Result<String> {
     typed(prompt, || {
         CliError::usage(format!(
@@ -133,7 +133,7 @@ fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
                 // Erase one character, however many bytes it has.
                 while line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
             }
-            // Ctrl-U
+            // Ctrl-U erases the line.
             21 => line.clear(),
             byte if line.len() < PASSWORD_BYTES_MAX => line.push(byte),
             _ => {}

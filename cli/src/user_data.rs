@@ -99,7 +99,7 @@ fn fault_in_config(text: &str) -> Option<String> {
             Ok((Event::MappingStart(..), _)) if depth == 0 => (settings, depth) = (true, 1),
             Ok((Event::MappingStart(..) | Event::SequenceStart(..), _)) => depth += 1,
             Ok((Event::MappingEnd | Event::SequenceEnd, _)) => depth = depth.saturating_sub(1),
-            // A file with nothing but comments requests nothing.
+            // Accept an empty YAML document, such as a file with only comments.
             Ok((Event::Scalar(value, ..), _)) if depth == 0 && (value.is_empty() || value == "~") => {
                 settings = true
             }

@@ -41,7 +41,7 @@ pub enum Verdict {
     Hopeless(String),
 }
 
-/// Judges a VM (`None`: it does not exist).
+/// Checks whether a VM has reached the goal. `vm` is `None` if it does not exist.
 pub fn judge(vm: Option<&v1::Vm>, goal: Goal) -> Verdict {
     let Some(vm) = vm else {
         return match goal {
@@ -91,7 +91,7 @@ fn hopeless(vm: &v1::Vm, goal: Goal) -> Option<String> {
 
 /// Waits for a VM, and returns its last state; `None` if it is gone. On failure, its explanation is printed.
 pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Option<v1::Vm>> {
-    // Ignore `--stale`: a response from before the request would be mistaken for its completion.
+    // Ignore `--stale`, because a VM state from before the requested change could be mistaken for its result.
     let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
     let start = Instant::now();
     let mut watch = client.watch(v1::EventQuery {
@@ -169,7 +169,7 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
     }
 }
 
-/// Prints the VM's explanation to stderr, and returns the error.
+/// Prints the output of `scpctl explain` for the VM to stderr, and returns `error`.
 async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
@@ -202,15 +202,15 @@ pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant)
     .await
 }
 
-/// Whether a node started within the last `time`. Gossip data from before it went down does not pass, however
-/// short its uptime was, because that data is older.
+/// Whether a node started within the last `time`. The age of its last heartbeat is added to the reported
+/// uptime, so that a short uptime from before the reboot is not mistaken for a new start.
 fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
     let began =
         live.uptime_s.map(|uptime| Duration::from_secs(uptime) + Duration::from_millis(live.heard_ms_ago));
     began.is_some_and(|ago| ago < time)
 }
 
-/// Waits until an image is on as many nodes as it should be, as far as that many are up.
+/// Waits until an image has its desired number of replicas, or as many as the nodes that are up can hold.
 pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Image> {
     until(app, "the image", &format!("scpctl image show {id}"), async || {
         let image = client.get_image(id, None).await?;

@@ -11,8 +11,8 @@ use std::{
 /// Mask of the access mode in an open file's flags. 0 means read-only.
 const ACCESS_MODE: u32 = 0o3;
 
-/// Minimum time for which a file must be unchanged to count as finished. A file that took longer to write
-/// gets more, because its writer's pauses can be longer.
+/// Minimum time for which a file must stay unchanged to count as completely written. The wait is longer for a
+/// file that took long to write, because its writer may pause for longer.
 const QUIET_MIN: Duration = Duration::from_secs(3);
 const QUIET_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -44,7 +44,7 @@ fn a_login_is_remembered_without_the_password() {
     place.run("vm list").ok();
     // Another machine needs the CA's certificate to log in.
     assert_eq!(place.run("context show --ca").ok().out, city.ca);
-    // The second time only the password is needed.
+    // A second login needs only the password, because the context has saved everything else.
     place.run(&format!("login --password-file {}", place.path("password").display())).ok();
 }
 

@@ -13,7 +13,7 @@ const SPACE_FACTOR: u64 = 20;
 
 fn play(engine_table: &str) {
     let size_mib = std::env::var("SCP_LARGE_MIB").map_or(SIZE_MIB_DEFAULT, |text| text.parse().unwrap());
-    // Check the free space first. Without enough, a restore would wait until its row times out.
+    // Check the free disk space first. Without enough, a restore would hang until the test times out.
     let disk = scp_servers::runs_dir().ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()).unwrap();
     let (free_mib, needed_mib) = ((disk.f_bavail * disk.f_frsize) >> 20, SPACE_FACTOR * size_mib);
     assert!(free_mib >= needed_mib, "{needed_mib} MiB must be free, and {free_mib} are: lower SCP_LARGE_MIB");

@@ -87,7 +87,8 @@ impl Scpd {
         .into_response()
     }
 
-    /// Responds to polls for the joined node: first not found, then as a subscriber, then as a learner.
+    /// Responds to successive polls for the joining node: first "not found", then the role of a subscriber
+    /// (which only receives the log), then that of a Raft learner.
     fn node(&self) -> Response {
         match self.looks.fetch_add(1, Ordering::SeqCst) {
             0 => problem(404, "not_found", "node 00000000000000a2 does not exist", "scpctl node list"),
@@ -166,7 +167,7 @@ fn init_makes_a_context_and_tells_how_to_go_on() {
         (&order["city"], &order["country"], &order["zone"]),
         (&json!("lisboa"), &json!("PT"), &json!("rack-1"))
     );
-    // From now on no --socket is needed.
+    // The socket was saved in the context, so later commands need no `--socket`.
     let text = std::fs::read_to_string(place.config()).unwrap();
     assert!(text.contains("current = \"lisboa\"") && !text.contains("correct horse"), "{text}");
     assert_eq!(std::fs::metadata(place.config()).unwrap().permissions().mode() & 0o777, 0o600);
@@ -298,7 +299,7 @@ fn has_systemd() -> bool {
     std::path::Path::new("/run/systemd/system").exists()
 }
 
-/// `scpctl` with a stand-in for `scpd` beside it.
+/// Builds an `scpctl` command whose program directory also holds the given mock `scpd`.
 fn beside(place: &TestHome, scpd: &str) -> std::process::Command {
     let bin = place.path("bin");
     std::fs::create_dir(&bin).unwrap();

@@ -1,4 +1,4 @@
-//! A package after reading: without its top folder, unwrapped, and with its links checked.
+//! A package after reading: without its top folder, with a nested archive unpacked, and with its links checked.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,8 @@ use crate::{
 pub(crate) const CONFIG_FILES: [&str; 3] = ["scp.toml", "manifest.yml", "manifest.yaml"];
 pub(crate) const PROCFILE: &str = "Procfile";
 pub(crate) const VENV_MARKER: &str = "pyvenv.cfg";
-/// Directories that are never stripped as a top folder, because their names have a meaning.
+/// A directory that encloses the whole package is normally stripped from all paths. These never are, because
+/// their names have a meaning.
 const NO_TOP_FOLDERS: [&str; 3] = ["public", "WEB-INF", "META-INF"];
 /// Maximum number of bytes that detection reads of a file.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -86,7 +87,7 @@ pub enum BadLinks {
     Omit,
 }
 
-/// A local file that is laid over the package.
+/// A local file that is added to the package, replacing any file at the same path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
     /// The path in the package, or inside its WAR or JAR.
@@ -180,8 +181,8 @@ impl Package {
         &self.top_folder
     }
 
-    /// Warnings about omitted files, other than litter and configuration, and about names that may be
-    /// garbled.
+    /// Warnings about omitted files, and about names that may be garbled. Junk files and configuration files
+    /// are omitted without a warning.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -271,7 +272,8 @@ impl Package {
         &self.tree
     }
 
-    /// Keeps only the needed entries, or reads them from a local folder. Returns warnings.
+    /// Reduces the package to the entries that `is_needed` accepts. If `folder` is given, the entries are
+    /// read from there instead. Returns the new warnings.
     pub(crate) fn select(
         &mut self,
         folder: Option<&Path>,
@@ -303,7 +305,8 @@ impl Package {
         });
     }
 
-    /// Leaves out every copy of a local file, and returns their paths. A JAR and an image stay complete.
+    /// Removes every file with the same content as `local`, and returns their paths. Nothing is removed from
+    /// a JAR or an OCI image.
     pub(crate) fn omit_copies(&mut self, local: &Path) -> Result<Vec<String>> {
         let metadata = local.metadata().map_err(|error| Error::unreadable(local, &error))?;
         if matches!(self.kind, Kind::Jar | Kind::Oci) || !metadata.is_file() || metadata.len() == 0 {
@@ -413,7 +416,7 @@ impl Package {
         for ((name, entry), next) in self.tree.entries.iter().zip(self.tree.entries.keys().skip(1)) {
             let is_folder =
                 matches!(entry, Entry::Directory) && !NO_TOP_FOLDERS.contains(&path::file_name(name));
-            // The paths are sorted, so if these two are in the folder, all paths between them are too.
+            // The paths are sorted, so if the next path and the last path are in the folder, all paths between them are too.
             if !is_folder || !last.into_iter().chain([next]).all(|other| path::is_within(other, name)) {
                 break;
             }

@@ -7,7 +7,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
 pub const PATH_BYTES_MAX: usize = 1024;
 /// Maximum length of a path component, which is the limit of Linux's file systems.
 const COMPONENT_BYTES_MAX: usize = 255;
-/// A byte that is not UTF-8 is held as this private-use character plus its value.
+/// A file name's byte that is not valid UTF-8 is represented by the private-use code point `RAW_BYTE_BASE + byte`.
 const RAW_BYTE_BASE: u32 = 0x10_ff00;
 
 /// Why a text is not a valid path inside a package.
@@ -71,7 +71,8 @@ pub(crate) fn is_within(path: &str, directory: &str) -> bool {
         || path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// A Unix file name as text. [`to_local`] restores bytes that are not UTF-8, since old code opens files by them.
+/// Converts a Unix file name to text. Bytes that are not UTF-8 are escaped so that [`to_local`] can restore
+/// them, because legacy applications open their files by those exact bytes.
 pub(crate) fn from_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

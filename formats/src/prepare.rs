@@ -39,7 +39,7 @@ pub struct Request {
     pub flags: Settings,
     /// The dump that the push imports. It is left out of the package.
     pub dump: Option<PathBuf>,
-    /// Settings of earlier pushes that are not to be kept, of [`crate::push::RESETTABLE`].
+    /// Settings from earlier pushes to discard (`--reset`). [`crate::push::RESETTABLE`] lists the valid names.
     pub reset: Vec<String>,
     pub bad_links: BadLinks,
 }
@@ -58,9 +58,9 @@ pub struct Upload {
     pub name: String,
 }
 
-/// A package with its stated settings, before detection. Detection is a separate step, because the stated
-/// name identifies the existing application, whose runtime and command may resolve what the package leaves
-/// open.
+/// A package with the settings that the user has stated, before the remaining settings are detected.
+/// Detection is a separate step because the caller first needs the stated name to look up the existing
+/// application, whose runtime and command may resolve what the package leaves open.
 #[derive(Debug, Clone)]
 pub struct Prepared {
     /// The package with the overlays applied.
@@ -74,10 +74,10 @@ pub struct Prepared {
     pub sources: Vec<String>,
     /// Warnings about the package and its configuration files. Detection has its own.
     pub warnings: Vec<String>,
-    /// The file that states each setting, for the city's record; empty for a flag. A `Procfile` counts as
-    /// detection.
+    /// Maps each setting to the configuration file that states it, or to an empty string for a command-line flag. The
+    /// city records this for later pushes. Settings from a `Procfile` count as detected, not as stated.
     pub(crate) origins: BTreeMap<String, String>,
-    /// The files that were read, as `origins` calls them.
+    /// The configuration files that were read, under the names used in `origins`.
     pub(crate) origin_files: Vec<String>,
     pub(crate) reset: Vec<String>,
     /// The canonical path of a local package's directory, or of a Compose file's.
@@ -90,8 +90,8 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Detects what is not stated. `earlier` is what earlier pushes stated; it ranks below `stated`. Findings about
-    /// settings that either of them overrides are dropped.
+    /// Detects the settings that the user has not stated. `earlier` has the settings from earlier pushes,
+    /// which `stated` overrides. Findings about a setting that either of them sets are dropped.
     pub fn detect(&self, earlier: &Settings) -> Result<Detection> {
         let stated = self.stated.clone().over(earlier.clone());
         let mut detection = detect(&self.package, &stated)?;
@@ -160,8 +160,8 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     flags.compose.reset |= request.reset.iter().any(|it| it == "compose");
     let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
     if start.is_file() && is_yaml(&start.to_string_lossy()) {
-        // Start with an empty package. Only the mounted parts of the Compose file's folder are read later,
-        // once they are known.
+        // Start with an empty package. The files that the Compose services mount are read from the folder
+        // later, once the mounts are known.
         flags.compose.file = start.file_name().map(|it| it.to_string_lossy().into_owned());
         let empty = Package::empty(Workspace::default(), request.bad_links);
         let prepared = configure(request, flags, Some(&start), Some(empty))?;
@@ -272,7 +272,7 @@ fn open_package(
                 location = manifest_target(request, local, path)?;
             }
             (None, Some(package)) => manifest.warnings.extend(narrow(package, &file.name, path)?),
-            // The caller named the package.
+            // The caller gave the package's path explicitly, so ignore the manifest's `path`.
             _ => {}
         }
     }
@@ -300,7 +300,8 @@ struct Source {
 }
 
 impl Source {
-    /// The file that the caller named, or the one in the directory, or beside the archive, or in the archive.
+    /// Finds a configuration file: the one that the caller named, or else one in the package's directory,
+    /// beside its archive, or inside its archive.
     fn find(
         named: Option<&Path>,
         names: &[&str],
@@ -329,20 +330,22 @@ impl Source {
         Ok(Some(Self { name: name.to_owned(), text: config::decode(name, &bytes)?, local: None }))
     }
 
-    /// The file's name in the city's record, which does not depend on the working directory.
+    /// The name under which the city records this file as the source of a setting. It omits the directory, so
+    /// it does not depend on where the push is run.
     fn origin(&self, flag: Option<&str>) -> String {
         format!("{}{}", flag.unwrap_or_default(), path::file_name(&self.name))
     }
 
-    /// Warns if a file next to an archive hides the archive's own, because it may be another application's.
+    /// Warns if a configuration file next to an archive overrides the one inside it, because the outer file
+    /// may belong to another application.
     fn shadow_warning(&self, start: &Path, package: &Package) -> Option<String> {
         let name = self.local.as_ref()?.file_name()?.to_str()?;
         (!start.is_dir() && package.config_file(name).is_some())
             .then(|| format!("{} is used instead of the {name} in the archive", self.name))
     }
 
-    /// Resolves the overlays' sources. A local `scp.toml` names files near it, and one in an archive names
-    /// files of that archive.
+    /// Resolves the source paths of overlays (files added to the package). A local `scp.toml` refers to files
+    /// in or below its directory, and an `scp.toml` in an archive refers to files of that archive.
     fn locate_overlays(&self, settings: &mut Settings, package: &mut Package) -> Result<()> {
         for (path, source) in std::mem::take(&mut settings.overlays) {
             match &self.local {

@@ -27,7 +27,7 @@ const DUMPS_MAX: usize = 20;
 /// files are too many to open.
 const PUBLIC_EXTENSIONS: &str =
     "php phtml jsp html htm js mjs css svg png jpg jpeg gif webp ico woff woff2 ttf pdf";
-/// Files of development tools, which are blocked from being served without a finding.
+/// Files of development tools. They are blocked from being served like other private files, but are not reported to the user.
 const UNREMARKABLE: &str =
     ".htaccess .gitignore .gitkeep .keep .gitattributes .editorconfig web.config Staticfile Dockerfile";
 /// Maximum number of exposed files listed, which bounds the memory for a stored package.
@@ -72,8 +72,8 @@ impl Privacy {
             () if is_in_library(name) => return Ok(None),
             () if is_env && !TEMPLATE_ENDINGS.contains(&&*path::extension(own)) => "environment variables",
             () if Private::by_name(own) == Some(Private::Logins) => Private::Logins.description(),
-            // Omit only compressed SQL by name. The code may need other private-looking files, such as its
-            // schema or its settings.
+            // Only compressed SQL dumps are omitted because of their extension alone. The application may
+            // need other files that look private, such as its schema or its settings.
             () if own.contains(".sql.")
                 && ["gz", "xz", "zst", "bz2", "zip"].contains(&&*path::extension(own)) =>
             {
@@ -89,7 +89,7 @@ impl Privacy {
 }
 
 impl Package {
-    /// The files whose names suggest a dump, from the top down.
+    /// The files whose names suggest a database dump, those closest to the package's root first.
     pub fn dumps(&self) -> Vec<String> {
         let mut dumps: Vec<String> = (self.tree().files().map(|(name, _)| name))
             .filter(|name| DUMP_ENDINGS.iter().any(|it| name.to_ascii_lowercase().ends_with(it)))
@@ -136,7 +136,8 @@ pub fn served_directories(program: &Program) -> Vec<&str> {
     program.static_dirs.values().chain(root).map(String::as_str).collect()
 }
 
-/// The kind of a private file in one of these directories, and whether its name shows that.
+/// If `file` is private and lies in one of the served `directories`, returns its kind, and whether it was
+/// recognised by its name rather than its content.
 pub(crate) fn when_served(
     directories: &[&str],
     file: &str,
@@ -166,10 +167,10 @@ pub(crate) fn is_worth_naming(file: &str) -> bool {
     !is_in_library(file) && !UNREMARKABLE.split(' ').any(|it| it == path::file_name(file))
 }
 
-/// Lists the private files of a stored package that a program without serving rules exposes, the most
-/// sensitive first.
+/// Lists the private files of a stored package that visitors can download if the release has no rules to
+/// block them, as in release 0.3. The most sensitive come first.
 pub fn exposed_in_archive(archive: impl Read, program: &Program) -> Result<Vec<String>> {
-    // Apache has always denied these, so they were never exposed.
+    // Apache denies these names even without serving rules, so they are not exposed.
     let is_denied = |part: &str| {
         [".ht", ".scp", ".env."].iter().any(|start| part.starts_with(start))
             || [".env", ".user.ini", ".git", ".svn"].contains(&part)
@@ -184,7 +185,7 @@ pub fn exposed_in_archive(archive: impl Read, program: &Program) -> Result<Vec<S
         if is_worth_naming(file)
             && !file.split('/').any(is_denied)
             && let Some((kind, _)) = when_served(&directories, file, head)
-            // The front server has always skipped dot files, so they were never exposed.
+            // The instance's static file server skips dot files even without serving rules, so they are not exposed.
             && (program.command.is_none() || !file.split('/').any(|part| part.starts_with('.')))
         {
             found.insert((kind, file.to_owned()));
@@ -207,7 +208,7 @@ impl Package {
             )));
         }
         let mut omitted = Vec::new();
-        // The files of an OCI image are inside its layers.
+        // Skip an OCI image: its files are inside its layers, where they cannot be removed individually.
         for (name, entry) in tree.entries.iter().filter(|_| self.kind() != Kind::Oci) {
             if let Entry::File(file) = entry
                 && let Some(reason) = privacy.reason(name, file)?

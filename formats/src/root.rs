@@ -1,4 +1,5 @@
-//! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror, and checks one that is added.
+//! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror, and checks a
+//! root file system that is added to a city.
 
 use std::{
     collections::BTreeSet,

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn a_job_runs_once_across_each_change_of_daylight_saving_time() {
-        // The runs in the first four hours of the day in UTC. Madrid changes its clocks at 01:00.
+        // `expected` lists the job's run times from 00:00 to 04:00 UTC. Madrid changes its clocks at 01:00 UTC.
         for (zone, day, fields, expected) in [
             ("Europe/Madrid", "2024-03-30", "30 2 * * *", "1:30"),
             ("Europe/Madrid", "2024-03-31", "30 2 * * *", "1:00"),

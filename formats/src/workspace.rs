@@ -16,7 +16,7 @@ pub struct Workspace {
     pub limits: Limits,
     /// The directory for temporary files, which have no names; `None` for the system's default.
     pub directory: Option<PathBuf>,
-    /// Leaves the temporary files in `directory` with names, so that the caller can overwrite them.
+    /// Creates named temporary files in `directory` and does not delete them, so that the caller can overwrite their contents.
     pub keeps_files: bool,
     /// Flag that another thread sets to end the work early. Any result is then incomplete, and must be
     /// discarded.

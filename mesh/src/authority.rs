@@ -49,7 +49,8 @@ pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
 pub enum AuthorityError {
     #[error("the system gives no randomness")]
     NoRandomness,
-    /// The key belongs to another city, or the bytes are damaged; the two cannot be distinguished.
+    /// The CA's key cannot be decrypted: the city key is another city's, or the bytes are damaged. The two
+    /// cases cannot be distinguished.
     #[error("the authority's sealed key does not open with this city key")]
     Sealed,
     #[error("the authority's key and certificate do not belong together")]
@@ -179,7 +180,7 @@ impl Authority {
         Ok(Self { city, issuer, certificate, certificate_pem, cross_certificates: String::new() })
     }
 
-    /// The same CA, whose certificates are also accepted by clients that trust its predecessors.
+    /// Adds cross-certificates, so that clients that trust only an earlier CA of the city also accept this CA's certificates.
     #[must_use]
     pub fn with_cross_certificates(self, cross_certificates: String) -> Self {
         Self { cross_certificates, ..self }
@@ -351,7 +352,7 @@ fn open(city: CityId, sealed: &[u8], key: &CityKey) -> Result<Vec<u8>, Authority
     opened.map(|plain| plain.to_vec()).map_err(|_| AuthorityError::Sealed)
 }
 
-/// A serial number of 16 bytes. The first is fixed and below 0x80, so the DER length is constant.
+/// Builds a serial number of 16 bytes. The first byte is fixed and below 0x80, so the DER length is constant.
 pub(crate) fn serial(public_key: &[u8], now: Timestamp) -> SerialNumber {
     let hash = Sha256::new().chain_update(public_key).chain_update(now.0.to_be_bytes()).finalize();
     let mut bytes = hash[..16].to_vec();

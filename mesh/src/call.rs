@@ -107,7 +107,7 @@ async fn run<T>(
     asking: impl Future<Output = Result<T, MeshError>>,
 ) -> Result<T, MeshError> {
     tokio::select! {
-        // Check cancellation first, because after a shutdown everything else is unreachable too.
+        // Check cancellation first. After a shutdown every peer is unreachable too, but the error should name the shutdown.
         biased;
         () = shared.cancel.cancelled() => Err(MeshError::ShutDown),
         result = timeout(call.timeout, asking) => result.unwrap_or_else(|_| Err(progress.timed_out(call))),
@@ -242,7 +242,7 @@ async fn dial(shared: Arc<Shared>, peer: Arc<Peer>, attempt: Dial) {
     }
 }
 
-/// Dials the address once, to see which certificate is presented there.
+/// Whether `node` listens at `address`. Dials once, and checks the certificate that is presented there.
 pub(crate) async fn listens(shared: &Arc<Shared>, node: NodeId, address: SocketAddr) -> bool {
     let Ok(Ok(link)) = timeout(DIAL_TIMEOUT, connect(shared, node, address)).await else { return false };
     link.close(CloseCode::Goodbye, "only a question");
@@ -305,14 +305,15 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     let known = shared.known_peer(peer).filter(|known| known.address().is_some());
     let (link, known) = match (link, known) {
         (Ok(link), _) => (Some(link), shared.peer(peer)),
-        // Lost news is also lost to all nodes that would have received it from that peer.
+        // Wait for a connection instead of dropping the message: a dropped gossip update would also miss all
+        // nodes to which this peer forwards it.
         (Err(MeshError::Unreachable { .. }), Some(known)) => (None, known),
         (Err(error), _) => return Err(error),
     };
     let permit = known.asking(lane).try_acquire_owned().map_err(|_| MeshError::Busy { peer })?;
     let waits = shared.clone();
     shared.spawn(async move {
-        // Best effort: a peer that misses a message gets the same again in the next round.
+        // Ignore send errors: heartbeats and gossip are repeated periodically.
         if lane == Lane::Probe {
             if let Ok(Ok(link)) = timeout(PROBE_TIMEOUT, self::link(&waits, &known)).await {
                 let _ = probe_out(&link, &message);

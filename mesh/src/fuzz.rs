@@ -7,7 +7,7 @@ use crate::{
     wire::{self, PREAMBLE_BYTES, Preamble},
 };
 
-/// The bytes of a stream, an answer, a hello or a gossip message from a peer.
+/// Decodes a peer's bytes as a request, a response, a hello and a gossip message.
 pub fn stream(bytes: &[u8]) {
     const LIMIT: usize = 1 << 20;
     if let Some((preamble, mut rest)) = bytes.split_first_chunk::<PREAMBLE_BYTES>() {

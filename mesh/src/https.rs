@@ -24,7 +24,7 @@ use crate::{
 /// A point on P-256: 0x04 and two numbers of 32 bytes.
 const POINT_BYTES: usize = 65;
 
-/// A voter's response, as PEM texts.
+/// The HTTPS certificate that a voter has issued, with its CA's certificate, both in PEM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpsPapers {
     pub certificate: String,
@@ -82,7 +82,7 @@ pub fn issue(
     Ok(HttpsPapers { certificate, authority: authority.certificate_pem().to_owned() })
 }
 
-/// Certifies a key with which a node answers for a service.
+/// Issues the certificate that a node presents on behalf of a tenant's service, such as a database.
 pub fn issue_for_service(
     authority: &Authority,
     point: &[u8],

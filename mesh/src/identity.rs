@@ -244,8 +244,8 @@ impl IdentityDirectory {
     /// that has not joined.
     pub fn store(&self, identity: &Identity) -> Result<(), IdentityError> {
         if identity.chain.len() > 2 {
-            // The CA may be changing, so write the whole chain into the first file, which is then usable by
-            // itself.
+            // The CA may be changing. Write the whole chain into the node's certificate file first, so that
+            // it is usable even after a crash before the CA's file is replaced.
             let whole = [&*identity.certificate_pem, &identity.authority_pem].concat();
             self.replace(NODE_CERTIFICATE, whole.as_bytes())?;
             return self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes());
@@ -373,7 +373,7 @@ impl IdentityDirectory {
 }
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // A leftover of a crash may have another mode: it is recreated, not reused.
+    // Remove a file left by a crash instead of reusing it, because it may have other permissions.
     match fs::remove_file(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -50,15 +50,15 @@ impl Lane {
             // An append batch or a snapshot piece is at most a quarter of a codec frame (64 MiB).
             // Raft sends a few at once; the limit leaves room for pipelining.
             Self::Raft => Limits { bytes_max: 16 << 20, requests_max: 64 },
-            // chitchat's own hard limit is 65,507 bytes. A round has three partners; 16 requests leave slack
-            // for a slow link.
+            // chitchat's own hard limit is 65,507 bytes. A gossip round has three partners; 16 requests leave
+            // slack for a slow link.
             Self::Gossip => Limits { bytes_max: 64 << 10, requests_max: 16 },
-            // The size fits a batch of 512 reports or a page of a listing. 256 concurrent requests keep a
-            // group commit well filled.
+            // The size fits a batch of 512 reports or a page of a listing. 256 concurrent requests let the
+            // leader write its log in large batches.
             Self::Forward => Limits { bytes_max: 8 << 20, requests_max: 256 },
             // A chunk is 4 MiB, the manifest of the largest image 8 MiB. 16 chunks fill a 10 Gbit/s link.
             Self::Bulk => Limits { bytes_max: 9 << 20, requests_max: 16 },
-            // A silence report on every node of a full cell is under 4 KiB.
+            // The size fits a report of how long each node of a full gossip cell has been silent, which is under 4 KiB.
             Self::Probe => Limits { bytes_max: 16 << 10, requests_max: 16 },
             // The size fits the reply, which has a certificate and the city's members. The request has only a
             // node's profile.

@@ -46,7 +46,8 @@ impl Default for Members {
     }
 }
 
-/// Builds a list that counts as known for all time; see [`Members::known_until`].
+/// Builds a list that is treated as always up to date, so an unlisted key is never taken for a new member's;
+/// see [`Members::known_until`].
 impl FromIterator<(NodeId, PublicKey)> for Members {
     fn from_iter<T: IntoIterator<Item = (NodeId, PublicKey)>>(keys: T) -> Self {
         Self { keys: keys.into_iter().collect(), ..Self::default() }
@@ -77,14 +78,14 @@ pub(crate) enum Known {
 }
 
 impl Members {
-    /// The same keys, from a state whose last command was applied at `time`.
+    /// Marks the list as complete only up to `time`, when the last command of its state was applied.
     #[must_use]
     pub fn known_until(mut self, time: Timestamp) -> Self {
         self.known_until = time;
         self
     }
 
-    /// The same keys, with the city's CA and the former ones, in PEM.
+    /// Sets the certificates (PEM) of the city's current CA and its former CAs.
     #[must_use]
     pub fn with_authorities<'a>(mut self, authorities: impl IntoIterator<Item = &'a str>) -> Self {
         self.authorities =

@@ -111,10 +111,10 @@ pub(crate) struct Shared {
     papers: Mutex<Papers>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     inboxes: Mutex<Inboxes>,
-    /// The nodes whose removal this process has seen. [`Members::known_until`] cannot rule out a node that is
-    /// removed seconds after its certificate was issued; this set can.
+    /// The nodes whose removal this process has seen. [`Members::known_until`] alone would mistake a node
+    /// that was removed seconds after its certificate was issued for one that has just joined.
     removed: Mutex<BTreeSet<NodeId>>,
-    /// Whether we own the socket, and so release it.
+    /// Whether the mesh opened the socket itself, and must therefore release it at shutdown.
     owns_socket: AtomicBool,
     pub(crate) cancel: CancellationToken,
     pub(crate) tasks: TaskTracker,
@@ -363,7 +363,7 @@ impl Shared {
     /// Frees the UDP port immediately, for the next mesh. quinn closes its socket only when the last handle
     /// is dropped, which may be much later, so this rebinds the closed endpoint to another socket.
     pub(crate) fn let_go_of_the_port(&self) {
-        // Connections hold the socket too.
+        // Drop the peers' connections, because they also keep the socket open.
         self.peers().clear();
         // Rebind twice: quinn keeps the previous socket for packets in flight, so only the second rebind
         // drops ours.
@@ -415,8 +415,8 @@ async fn follow_members(shared: Arc<Shared>) {
             for link in shared.links().into_iter().filter(is_out) {
                 link.close(CloseCode::NotAMember, "the node was removed from the city");
             }
-            // Keep peers that have an address: they may become members with the next change, and the node
-            // clears their address itself.
+            // Forget non-members, unless they have an address: those may be in the next member list, and the
+            // mesh's owner clears their address when it is obsolete.
             shared.peers().retain(|id, peer| now.contains_key(id) || peer.address().is_some());
         }
         before = now.or(before);
@@ -452,8 +452,8 @@ fn between_members() -> TransportConfig {
     transport
 }
 
-/// The configuration for a dialer that is not a member, which keeps its connection alive. Datagrams grow up
-/// to `datagram_bytes_max` if the path allows.
+/// QUIC transport settings with keep-alives, as used by dialers that are not members. Datagrams grow up to
+/// `datagram_bytes_max` if the path allows.
 pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
     let requests: usize = Lane::ALL.iter().map(|lane| lane.limits().requests_max).sum();
     let streams = u32::try_from(requests + STREAMS_MAX).expect("the limits are small");
@@ -461,8 +461,8 @@ pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
     let mut datagrams = MtuDiscoveryConfig::default();
     datagrams.upper_bound(datagram_bytes_max).interval(PATH_INTERVAL);
     let mut acknowledging = AckFrequencyConfig::default();
-    // A gap is still acknowledged immediately, as without the ACK frequency extension, so lost packets are
-    // resent no later.
+    // A gap in the packet numbers is still acknowledged immediately, so the rarer ACKs do not delay the
+    // retransmission of lost packets.
     acknowledging.ack_eliciting_threshold(UNACKNOWLEDGED_MAX.into()).reordering_threshold(1u32.into());
     let mut transport = TransportConfig::default();
     transport
@@ -474,7 +474,7 @@ pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
         .max_concurrent_bidi_streams(streams.into())
         .max_concurrent_uni_streams(messages.into())
         .stream_receive_window(STREAM_WINDOW_BYTES.into())
-        // With a smaller window, a few chunks on a slow link would leave no room for a heartbeat.
+        // With a smaller send window, a few image chunks on a slow link would fill it and block heartbeats.
         .send_window(CONNECTION_WINDOW_BYTES.into())
         .receive_window(CONNECTION_WINDOW_BYTES.into());
     transport

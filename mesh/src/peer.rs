@@ -43,7 +43,7 @@ use crate::{
 /// one means that the peer has lost the earlier connection.
 const SIMULTANEOUS: Duration = Duration::from_secs(3);
 /// A connection that allows only certificate renewal is closed after this time. It equals the interval
-/// between renewal attempts, so that each attempt sees which peers are connected.
+/// between renewal attempts, so that the next attempt still finds the peer among the connected nodes.
 const RENEWING: Duration = Duration::from_secs(5);
 /// Reconnection backoff. A restarting process is back within the first few pauses, and a peer that returns is
 /// found within a second.
@@ -90,10 +90,10 @@ pub(crate) struct Link {
     pub(crate) inflight_kib: Arc<Semaphore>,
 }
 
-/// Payload of requests being served for one connection, in KiB: four of the largest.
+/// Maximum total size of the requests being served for one connection, in KiB. It fits four requests of the largest size.
 const INFLIGHT_KIB_MAX: usize = 64 << 10;
 
-/// Counts as one use of a link while it lives.
+/// A guard that marks a link as in use until it is dropped.
 pub(crate) struct LinkUse(Arc<Link>);
 
 impl Drop for LinkUse {
@@ -140,9 +140,9 @@ impl Link {
         self.uses.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether a renewal-only link has been open long enough, and should be closed. A connection keeps the
-    /// certificates from its handshake, so it would stay restricted if one end renewed while it was being
-    /// established, or missed the notice that the other end did.
+    /// Whether a link that allows only certificate renewal is due to be closed. A connection keeps the
+    /// certificates from its handshake, so only reconnecting lifts the restriction. This timeout covers a
+    /// renewal during the handshake, and a missed notice that the peer has renewed.
     pub(crate) fn had_its_time(&self, now: Instant) -> bool {
         let age = now.saturating_duration_since(self.established);
         self.standing == Standing::RenewOnly && age >= RENEWING && !self.is_in_use()
@@ -153,7 +153,8 @@ impl Link {
     }
 }
 
-/// Closes a link that lost a simultaneous dial or was superseded, once nothing has used it for a while.
+/// Closes a redundant link once nothing has used it for a while. A link is redundant if a newer one replaced
+/// it, or if both nodes dialed simultaneously and the other link was kept.
 pub(crate) async fn retire(link: Arc<Link>) {
     /// Long enough for the other end to switch to the link that replaces this one.
     const LINGER: Duration = Duration::from_secs(2);
@@ -180,7 +181,7 @@ struct State {
 /// The latest result of connecting to a peer, for callers that wait for a link.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcome {
-    /// Number of attempts that ended, and links that came in.
+    /// A counter that increases whenever a dial ends or an incoming link is accepted.
     pub(crate) count: u64,
     pub(crate) failure: Option<MeshError>,
 }
@@ -190,7 +191,7 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     state: Mutex<State>,
     outcome: watch::Sender<Outcome>,
-    /// Tells a dial in progress that the peer has moved.
+    /// Notifies a dial in progress that the peer's address has changed.
     pub(crate) moved: watch::Sender<u64>,
     asking: [Arc<Semaphore>; Lane::ALL.len()],
     serving: [Arc<Semaphore>; Lane::ALL.len()],

@@ -74,7 +74,8 @@ impl Pulse {
         Self { passed: Passed { sent: 0, received: 0 }, heard: Instant::now(), owing: None }
     }
 
-    /// `lost` is the time for which we ourselves stalled.
+    /// Decides whether to keep, ping or close a connection, given its frame counters. `lost` is the time for
+    /// which our own process stalled.
     fn look(&mut self, passed: Passed, now: Instant, lost: Duration) -> Verdict {
         self.heard += lost;
         self.owing = self.owing.map(|since| since + lost);

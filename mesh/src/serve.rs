@@ -24,8 +24,8 @@ use crate::{
 /// Maximum handshakes in progress. Each costs two signatures (some 100 µs); a whole city reconnecting at once
 /// is served within a second, and a flood cannot take more than this.
 const HANDSHAKES_MAX: usize = 256;
-/// With this many handshakes pending, a dialer must first prove that packets reach the address that it
-/// claims.
+/// With this many handshakes pending, a dialer must first validate its source address by answering a QUIC
+/// Retry.
 const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum concurrent unauthenticated peers: a rack of servers joining together.
@@ -34,8 +34,8 @@ const STRANGERS_MAX: usize = 64;
 const CLIENTS_MAX: usize = 1024;
 /// Maximum links with nodes of other cities: a few from each node of each partner.
 const CITIES_MAX: usize = 512;
-/// Grace beyond the caller's deadline, so that the caller's own timer fires first and it can distinguish a
-/// timeout from a break.
+/// Grace period beyond the caller's deadline, so that the caller's own timer fires first and it reports a
+/// timeout rather than a broken stream.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 /// Time limit for a caller to send its request after opening a stream.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,7 +101,7 @@ async fn greet(
 async fn client(shared: &Arc<Shared>, connection: &quinn::Connection) {
     let Ok(Ok(streams)) = timeout(OPENING_TIMEOUT, connection.accept_bi()).await else { return };
     shared.ports.service.client(duplex(streams, Arc::new(()))).await;
-    // The last data has to arrive before the connection ends.
+    // Closing discards undelivered data, so the handler must not return before its last data has arrived.
     connection.close(CloseCode::Goodbye.number().into(), b"the session is over");
 }
 
@@ -228,7 +228,7 @@ async fn read_opening(
     Ok(Opened { preamble, body: body.into(), permit, room })
 }
 
-/// Checks whether a peer of this standing may send requests on the channel.
+/// Checks whether a peer with these rights (full member, or certificate renewal only) may send requests on the channel.
 fn allowed(standing: Standing, preamble: Preamble) -> Result<(), Refusal> {
     let forbidden = |why: &str| Err(Refusal::new(RefusalKind::Forbidden, why));
     match (preamble.lane, standing, preamble.kind) {
@@ -301,9 +301,9 @@ async fn datagrams(shared: &Arc<Shared>, link: &Arc<Link>) {
     }
 }
 
-/// A stream pair as a duplex; `held` (permits, uses) lives as long as either half.
+/// Combines a send and a receive stream into a `Duplex`. The guards in `held`, such as permits, are released
+/// when both halves are dropped.
 pub(crate) fn duplex<T: Send + Sync + 'static>(streams: Streams, held: Arc<T>) -> Duplex {
-    // quinn returns both directions as a pair.
     let (send, receive) = streams;
     Duplex {
         reader: Box::new(Held { stream: receive, _held: held.clone() }),

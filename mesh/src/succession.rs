@@ -71,8 +71,8 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
         |address: IpAddr| CidrSubnet::from_addr_prefix(address, if address.is_ipv4() { 32 } else { 128 });
     let permitted =
         domains.iter().chain(&names).cloned().chain(["localhost".to_owned()]).map(GeneralSubtree::DnsName);
-    // Exclude the names below a server's name, because a server may be named like a top-level domain, such as
-    // `cloud`.
+    // A permitted name also permits its subdomains. Exclude those for servers' names, because a server may be
+    // named like a top-level domain, such as `cloud`.
     let below = names.iter().map(|name| format!(".{name}"));
     let is_needed = |suffix: &String| {
         domains.iter().chain(&names).any(|it| it.ends_with(suffix))

@@ -38,7 +38,7 @@ pub(crate) const ALPN_CITY: &[u8] = b"scp-city/1";
 pub(crate) const ALPN_JOIN: &[u8] = b"scp-join/1";
 
 const NAME_SUFFIX: &str = ".node.scp.internal";
-/// The name that a joining server requests: any node of the city will do.
+/// The TLS server name (SNI) that a joining server requests. Any node of the city may answer to it.
 pub(crate) const ANY_NODE: &str = "any.node.scp.internal";
 
 /// The TLS name under which a node is dialed; it carries the expected id to the verifier.
@@ -50,12 +50,12 @@ pub(crate) fn server_name(node: NodeId) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Full,
-    /// The member may only renew its certificate: that is outside its validity period, but the state knows
-    /// the key.
+    /// The member may only renew its certificate. The certificate is outside its validity period, but the
+    /// state still lists its key.
     RenewOnly,
 }
 
-/// Why a peer that has proved its key is not a member.
+/// Why a peer that has completed the TLS handshake is not accepted as a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Outsider {
     #[error("the certificate is of no use here: {0}")]
@@ -66,7 +66,7 @@ pub(crate) enum Outsider {
     Expired(NodeId),
 }
 
-/// Checks a proven key against its certificate, the city's CA, its members and the clock.
+/// Authorizes a peer after the TLS handshake: checks its certificate against the city's CA, the member list and the clock.
 pub(crate) fn judge(
     chain: &[CertificateDer<'_>],
     authority: &[u8],
@@ -96,7 +96,8 @@ pub(crate) fn judge_membership(
     }
 }
 
-/// Checks possession of an ed25519 key, and of the expected key if the name identifies one.
+/// A TLS verifier that checks only that the peer holds the ed25519 key of its certificate and, if the server
+/// name contains a node id, that the key is that node's.
 #[derive(Debug)]
 struct ProvenKey;
 

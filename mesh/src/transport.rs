@@ -73,8 +73,8 @@ pub trait Service: Send + Sync + 'static {
     /// Handles a byte stream that a member opens: rejects it, or returns its handler.
     async fn stream(&self, from: NodeId, opening: Bytes) -> Result<StreamHandler, Refusal>;
 
-    /// Handles an API client's connection. It has only proved that it holds the key that it presented; its
-    /// first message states its credentials, which the handler checks. The connection ends when this returns.
+    /// Handles an API client's connection. TLS has not authenticated the client: its first message carries
+    /// its credentials, which the handler checks. The connection ends when this returns.
     async fn client(&self, duplex: Duplex) {
         drop(duplex);
     }

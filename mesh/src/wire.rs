@@ -27,8 +27,8 @@ pub(crate) const VERSION: u16 = 1;
 const REFUSAL_BYTES_MAX: usize = 4 << 10;
 /// Upper limit on any caller's deadline. An hour-long request belongs on a stream.
 pub(crate) const DEADLINE_MAX: Duration = Duration::from_secs(120);
-/// Buffer capacity reserved before the bytes arrive, which uses no memory yet. It grows as more arrive. A
-/// batch of a thousand entries fits.
+/// Maximum buffer capacity reserved for a frame before its bytes arrive. The reservation uses no physical memory until
+/// it is written, and the buffer grows for larger frames. A batch of a thousand log entries fits.
 const READ_AHEAD_BYTES: usize = 512 << 10;
 
 /// The first message that the accepting side sends.
@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// Reading from a slice never waits.
+    /// Returns the result of a future that is ready immediately, as every read from a slice is.
     fn now<T>(future: impl Future<Output = T>) -> T {
         future.now_or_never().expect("a slice is always ready")
     }
@@ -229,8 +229,8 @@ mod tests {
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
             let read = now(read_answer(&mut bytes.as_slice(), 1 << 20));
-            // The status byte is outside of the frame: flipped, it may turn an answer into a refusal
-            // only if the payload happens to be one, which the checksum of QUIC makes impossible anyway.
+            // Exempt the status byte (offset 0), which the frame's checksum does not cover. Flipping it goes unnoticed if the
+            // payload also decodes as the other kind of response. On the network, QUIC's integrity check protects that byte.
             prop_assert!(at == 0 || read.is_err());
         }
 

@@ -34,7 +34,8 @@ impl Core {
         self.returning.admits(&request)?;
         match request {
             Request::Append(append) => self.append(append).await,
-            // Box the rare requests: nearly all are appends, and each would otherwise copy the larger future.
+            // Box the future of the rare requests. Nearly all requests are appends, which would otherwise pay
+            // for copying that larger future.
             other => Box::pin(self.carry_out_seldom(from, other)).await,
         }
     }
@@ -59,7 +60,7 @@ impl Core {
                 let there = received
                     .map_err(|_| Refusal::Stopped)?
                     .map_err(|error| Refusal::Disk(error.to_string()))?;
-                // This node no longer has any part of the snapshot, so the sender restarts at offset 0.
+                // `None` means that this node has no part of the snapshot, so the sender must restart at offset 0.
                 Ok(Response::SnapshotAt(there.unwrap_or(0)))
             }
             Request::SnapshotInstall { leader, offer } => self.install(leader, offer).await,
@@ -86,8 +87,8 @@ impl Core {
         Ok((vote, is_leased))
     }
 
-    /// Reports whether this node would vote for a candidate. Not left to openraft, which would apply its own
-    /// fixed lease.
+    /// Reports whether this node would vote for a candidate. This is not delegated to openraft, which would
+    /// apply its fixed leader lease instead of our adaptive one.
     async fn pre_vote(&self, canvass: Canvass) -> Result<Response, Refusal> {
         let (vote, is_leased) = self.current_vote().await?;
         let last = self.log.last();
@@ -104,7 +105,8 @@ impl Core {
         let request = VoteRequest {
             vote: canvass.ballot.into(),
             last_log_id: canvass.last.map(LogId::from),
-            // This flag only bypasses openraft's fixed lease; openraft still compares the terms and the logs.
+            // Set this flag even without a transfer, to bypass openraft's fixed leader lease; our own lease
+            // was checked above. openraft still compares the terms and the logs.
             leadership_transfer: true,
         };
         self.raft.vote(request).await.map(voted).map_err(|_| Refusal::Stopped)

@@ -45,8 +45,8 @@ pub(crate) struct Applier {
     machine: Arc<Mutex<Applied>>,
     snapshots: Arc<Snapshots>,
     worker: Worker,
-    /// The thread that applies entries that no caller waits for. If `None`, all entries are applied where
-    /// openraft requests it.
+    /// The idle-priority thread that applies entries for which no caller waits. If `None`, all entries are
+    /// applied inline, in openraft's call.
     aside: Option<IdleThread>,
     applied: Arc<watch::Sender<Option<u64>>>,
     /// Set when the log has a format that this release's state machine cannot read.
@@ -130,7 +130,7 @@ impl Applier {
         let snapshots = self.snapshots.clone();
         let saved = self.worker.run(move || {
             match snapshots.current() {
-                // An older snapshot that was requested earlier must not replace a newer one.
+                // Keep the current snapshot if it is at least as new as the one that this job would write.
                 Some(current) if current.meta.last_log_id >= meta.last_log_id => Ok(current),
                 _ => snapshots.save(&meta, &*state),
             }
@@ -184,8 +184,8 @@ impl Applier {
         }
     }
 
-    /// Runs `work` on the idle-priority thread, after all work submitted earlier. Taking the state machine's
-    /// lock directly could mean waiting for that thread, which yields to all others.
+    /// Runs `work` on the idle-priority thread, after all work submitted earlier. Locking the state machine directly
+    /// instead could block the caller for long, because that thread may hold the lock and gets little CPU time.
     async fn aside<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let Some(aside) = &self.aside else { return work(self) };
         let applier = self.clone();

@@ -30,13 +30,15 @@ pub struct Config {
     pub goes_on_alone: bool,
     /// The node communicates with no peer before [`Raft::release`](crate::Raft::release).
     pub is_held: bool,
-    /// A leader sends a heartbeat when a peer has acknowledged nothing that was sent within this time. It is
-    /// half of the lease: a lost heartbeat is repeated immediately, so a leader may stall for the other half.
+    /// Heartbeat interval: a leader sends a heartbeat when a peer has acknowledged no message sent within
+    /// this time. The interval is half of the leader's lease, and a lost heartbeat is repeated immediately,
+    /// so a leader can stall for the other half without causing an election.
     pub heartbeat: Duration,
     /// A peer that has not answered a heartbeat within this time is sent another.
     pub heartbeat_timeout: Duration,
     pub election_timeout_min: Duration,
-    /// This is also the lease during which followers refuse to vote for another node.
+    /// Upper bound of the random election timeout. It is also the leader's lease, during which followers
+    /// refuse to vote for another node.
     pub election_timeout_max: Duration,
     /// Timeout of one call to a peer. Longer than a slow sync, but short enough for a waiting user.
     pub call_timeout: Duration,
@@ -87,19 +89,19 @@ impl Config {
         }
     }
 
-    /// The log size that triggers the next snapshot after one of `bytes`. A snapshot writes the entire state,
-    /// so at a fixed distance a large state would be written many times for each time its size is logged. The
-    /// threshold is half the snapshot's size, since replaying an entry takes some three times as long as
-    /// reading its record from a snapshot: a start then takes at most two and a half times as long as the
-    /// snapshot alone. It is bounded, since entries stay in memory until a snapshot covers them.
+    /// Returns how many bytes may be logged before the next snapshot, if the last snapshot had `bytes`. Each
+    /// snapshot writes the entire state, so a fixed threshold would rewrite a large state too often. For a
+    /// large state, the threshold is therefore half the snapshot's size. Replaying the log is about three
+    /// times slower than reading a snapshot, so startup then takes at most 2.5 times as long as reading the
+    /// snapshot alone. The threshold is capped, because entries stay in memory until a snapshot covers them.
     pub(crate) fn snapshot_due(&self, bytes: u64) -> u64 {
         let is_large = bytes > SNAPSHOT_LARGE_BYTES;
         let due = if is_large { (bytes / 2).min(SNAPSHOT_DUE_BYTES_MAX) } else { 0 };
         due.max(self.snapshot_log_bytes)
     }
 
-    /// The time after which a node that has heard from no leader must have started an election, unless it is
-    /// gone.
+    /// How long a running follower without observed delays waits for its leader before it starts an election:
+    /// the lease plus the longest election timeout.
     pub(crate) fn patience_max(&self) -> Duration {
         self.election_timeout_max + self.election_timeout_max
     }
@@ -112,8 +114,8 @@ impl Config {
         let millis = |duration: Duration| duration.as_millis() as u64;
         openraft::Config {
             cluster_name: "scp".into(),
-            // openraft requires these values to ascend. They only limit its waits; the actual timers are in
-            // `ticks`, `lease` and `silence`.
+            // openraft requires its heartbeat interval and election timeouts to be in ascending order. Here they only
+            // limit its waits for responses; the actual timers are in the modules `ticks`, `lease` and `silence`.
             heartbeat_interval: RESPONSE_WAIT_MAX_MS,
             election_timeout_min: RESPONSE_WAIT_MAX_MS + 1,
             election_timeout_max: RESPONSE_WAIT_MAX_MS + 2,
@@ -124,7 +126,8 @@ impl Config {
             max_append_entries: Some(4096),
             // A learner counts as caught up when it is at most this far behind.
             replication_lag_threshold: 1000,
-            // Snapshots are taken, and the log is purged, by bytes: see `keeper`.
+            // Disable openraft's own policy: the `keeper` module takes snapshots and purges the log, based on
+            // the log's size in bytes.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX >> 1,
             backoff: "50ms 100ms 200ms ...500ms".into(),

@@ -51,8 +51,8 @@ pub(crate) struct Parts {
 }
 
 impl Core {
-    /// Opens the log and starts openraft. `void_from` is the first record group that an earlier run could not
-    /// sync; it and all later groups are discarded.
+    /// Opens the log and starts openraft. `void_from` is the number of the first group (batch of log records)
+    /// that the previous `Core` failed to sync; that group and all later ones are discarded.
     pub(crate) async fn open(parts: &Parts, void_from: Option<u64>) -> Result<Self, StartError> {
         let Parts { config, disk, network, applier, returning } = parts.clone();
         let segment_bytes = config.segment_bytes;
@@ -104,8 +104,8 @@ impl Core {
         Ok(Self { raft, log, applier, lease, silence, returning, config })
     }
 
-    /// Stops openraft, then the log. Returns the number of the first record group that is not known to be
-    /// synced.
+    /// Stops openraft, then the log. Returns the number of the first group (batch of log records) that is not
+    /// known to be synced.
     pub(crate) async fn close(&self) -> Option<u64> {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "openraft did not end in order");
@@ -141,7 +141,7 @@ impl Core {
         full.map(ToString::to_string)
     }
 
-    /// Why the local log accepts nothing more, not even entries that the others commit.
+    /// Returns the reason if the local log cannot accept any more entries, not even those that the other nodes have committed.
     pub(crate) fn stuck(&self) -> Option<String> {
         let failed = self.log.space().borrow().failed.as_ref().map(ToString::to_string);
         failed.or_else(|| self.used_up())
@@ -170,7 +170,8 @@ impl Core {
         if metrics.state != ServerState::Leader {
             return Err(Refusal::NotLeader);
         }
-        // The previous leader's commits are known to be committed only with this leader's first own entry.
+        // Use the commit index only if it is from the current term. Until a new leader commits an entry of
+        // its own, it may not know all that its predecessor committed.
         let own = |id: &&LogId| id.committed_leader_id().term == metrics.current_term;
         let index = metrics.local_committed.as_ref().filter(own).map(|id| id.index);
         let confirmed = metrics.last_quorum_acked.as_ref().map(|at| (**at).elapsed());

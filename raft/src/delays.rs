@@ -56,7 +56,7 @@ impl Delays {
         self.0.lock().expect("no one panics while holding the samples")
     }
 
-    /// Records how long the local log took to write and sync a group.
+    /// Records how long the local log took to write and sync one batch of records.
     pub(crate) fn record_sync(&self, delay: Duration) {
         self.lock().sync.record(delay);
     }

@@ -49,7 +49,7 @@ pub enum ChangeError {
     NotLeader { leader: Option<NodeId> },
     #[error("another change is in progress")]
     InProgress,
-    /// Only learners that have caught up can become voters, and a group needs a voter.
+    /// The change is invalid: only learners that have caught up can become voters, and at least one voter must remain.
     #[error("the change is not possible: {0}")]
     Impossible(String),
     #[error("the outcome is unknown: {0}")]

@@ -48,7 +48,7 @@ impl IdleThread {
         if let Ok(done) = timeout(PATIENCE, &mut done).await {
             return done;
         }
-        // Raise the priority repeatedly, because other callers' work may finish first, which lowers it again.
+        // Raise the thread's priority in a loop, because another caller lowers it again if that caller's work finishes first.
         loop {
             self.schedule(libc::SCHED_OTHER);
             if let Ok(done) = timeout(PATIENCE, &mut done).await {
@@ -103,7 +103,7 @@ mod tests {
                 std::thread::yield_now();
             }
         };
-        // The second job waits behind the first, after which the thread returns to idle priority.
+        // The thread returns to idle priority after the first job, so the second job must raise the priority again.
         let (first, second) = tokio::join!(idle_thread.run(hurried), idle_thread.run(hurried));
         first.and(second).expect("the thread lives");
         assert_eq!(idle_thread.run(policy).await.expect("the thread lives"), usual);

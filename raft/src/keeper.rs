@@ -14,7 +14,7 @@
 //! openraft, for which a storage error is fatal, never sees the condition.
 //!
 //! # When the disk fails
-//! Groups that the writer could not sync are discarded. openraft is stopped, and every `retry` the log is reopened
+//! Record groups that the writer could not sync are discarded. openraft is stopped, and every `retry` the log is reopened
 //! without those groups, until that succeeds; then openraft restarts on it. The state machine
 //! retains its state, so reads that need no quorum continue meanwhile.
 
@@ -49,8 +49,8 @@ use crate::{
     wire::{Request, Response},
 };
 
-/// How long to wait for openraft to notice a finished snapshot. That normally takes moments; otherwise the
-/// next snapshot will do.
+/// How long to wait for openraft to notice a finished snapshot, which is normally immediate. A timeout is
+/// harmless, because the log is purged again after the next snapshot.
 const SNAPSHOT_SEEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between two publications of the log position, which changes with every entry. The leader and the
@@ -91,7 +91,8 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
             }
             tokio::select! {
                 lasts = news(&core, &mut roles, &mut logs, &told) => {
-                    // openraft stops only on request, or through a panic in one of its parts.
+                    // openraft has stopped although the disk is healthy. Unless the stop was requested, one
+                    // of its tasks has panicked.
                     if !lasts && condition(&core) == Condition::Sound {
                         if !*stop.borrow() {
                             panicked(&inner);
@@ -204,7 +205,7 @@ fn panicked(inner: &Inner) {
 }
 
 async fn asked(stop: &mut watch::Receiver<bool>) {
-    // An error means that the node is gone, which is just as good a reason to stop.
+    // An error means that the node was dropped, which also counts as a stop request.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
@@ -271,7 +272,8 @@ async fn hand_over(inner: &Arc<Inner>, core: &Core) {
             if core.transfer_to(voter).await.is_err() {
                 return;
             }
-            // The transfer's outcome is known within an election timeout, so the next retry checks again.
+            // Do not wait for the transfer. It ends within an election timeout, and the next retry checks
+            // whether this node still leads.
             return;
         }
     }
@@ -285,7 +287,7 @@ fn compact_aside(inner: &Arc<Inner>, core: &Core, compacting: &Arc<AtomicBool>) 
     tokio::spawn(async move {
         if let Err(error) = compact(&inner, &core).await {
             tracing::warn!(%error, "no snapshot was taken; the log keeps growing");
-            // The disk is full or failing, so wait at the pace of retries, not of appends.
+            // The disk is full or failing, so wait for the retry interval instead of trying again after every append.
             tokio::time::sleep(inner.parts.config.retry).await;
         }
         compacting.store(false, Ordering::Release);
@@ -296,8 +298,8 @@ fn compact_aside(inner: &Arc<Inner>, core: &Core, compacting: &Arc<AtomicBool>) 
 /// followers.
 pub(crate) async fn compact(inner: &Inner, core: &Core) -> io::Result<()> {
     let Some(applied) = *core.applier.applied().borrow() else { return Ok(()) };
-    // Nothing was applied since the last snapshot: the log has grown only by uncommitted entries. Another
-    // snapshot would change nothing and trigger the next, so wait for the next entry.
+    // Skip the snapshot if nothing was applied since the last one. The log has then grown only by uncommitted
+    // entries, which a snapshot cannot cover, so snapshots would repeat in a loop.
     if core.log.snapshot().is_some_and(|covered| covered >= applied) {
         return Ok(());
     }

@@ -58,7 +58,8 @@ impl Lease {
         self.state.lock().expect("no one panics while holding the lease")
     }
 
-    /// Measures how late a leader's message is. A message of a deposed leader shows that the lease was too short.
+    /// Records how late a leader's message is, so that the lease adapts to such delays. Deposed leaders count
+    /// too, because a late message from one shows that the lease was too short.
     pub(crate) fn record_message(&self, leader: Ballot) {
         let previous = self.lock().messages.insert(leader.candidate, (leader.term, Instant::now()));
         let gap = previous.filter(|(term, _)| *term == leader.term).map(|(_, at)| at.elapsed());

@@ -33,8 +33,8 @@ impl Raft {
         changed(core.raft.add_learner(node, (), false).await)
     }
 
-    /// Makes exactly these learners and voters the voters, through one joint step; the voters left out become
-    /// learners. All of them must be caught up. If the leader fails halfway, [`Status::joint`] stays true:
+    /// Replaces the set of voters, using joint consensus. Each given node must be a learner or voter that has
+    /// caught up; omitted voters become learners. If the leader fails halfway, [`Status::joint`] stays true:
     /// repeat the request at the next leader.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<u64, ChangeError> {
         let core = self.inner.core().ok_or(ChangeError::Stopped)?;

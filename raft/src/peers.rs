@@ -40,8 +40,8 @@ const CHUNK_ATTEMPTS: u32 = 5;
 const CHUNK_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for installing a received snapshot: verifying, syncing and restoring the entire state.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of repeats of one heartbeat that are in flight together. Only the first attempt waits for a
-/// slow response.
+/// Maximum number of resends of one heartbeat that are in flight together. Resends time out early; only the
+/// original heartbeat waits for the full call timeout.
 const REPEATS_MAX: u32 = 3;
 /// The slowest link on which a follower still catches up: 4 Mbit/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
@@ -150,7 +150,8 @@ impl Client {
         }
     }
 
-    /// Sends entries, with more time for a large batch: on a slow link every retry would time out as well.
+    /// Sends entries, with a timeout that grows with the batch's size. With a fixed timeout, a large batch on
+    /// a slow link would fail on every retry.
     async fn send_entries(&self, request: &Request, bytes: u64) -> Result<Response, RpcError> {
         if self.silence.is_silent() {
             self.await_quorum(self.config.call_timeout).await?;
@@ -203,7 +204,7 @@ impl Client {
                     at = there;
                     failures = 0;
                 }
-                // The chunk was lost, or the peer restarted and needs a new offer: query its position.
+                // The chunk was lost, or the peer restarted. Offer the snapshot again, to learn the offset at which to continue.
                 stalled => {
                     failures += 1;
                     if failures == CHUNK_ATTEMPTS {
@@ -295,7 +296,7 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        // A pre-vote needs no sync, and is repeated several times a second.
+        // Use the plain call timeout, because a pre-vote needs no disk sync and is repeated several times a second.
         self.canvass(Request::PreVote(canvass(&rpc)), self.config.call_timeout).await
     }
 

@@ -55,7 +55,8 @@ pub struct Applied {
     pub answer: Vec<u8>,
 }
 
-/// Cheap to clone; all clones are the same node. Stopped by [`Raft::shutdown`], not by being dropped.
+/// A handle to the local Raft node. Cheap to clone; all clones are the same node. Stopped by
+/// [`Raft::shutdown`], not by being dropped.
 #[derive(Clone)]
 pub struct Raft {
     pub(crate) inner: Arc<Inner>,
@@ -141,7 +142,7 @@ impl Raft {
         let returning = Arc::new(returning);
         let parts = Parts { config, disk: ports.disk, network: ports.network, applier, returning };
         let core = Core::open(&parts, None).await?;
-        // Apply `goes_on_alone` only once: nodes that join later vote too.
+        // Clear `goes_on_alone`, so that reopening the log does not remove voters that have joined since.
         let config = Config { goes_on_alone: false, ..Config::clone(&parts.config) };
         let parts = Parts { config: Arc::new(config), ..parts };
         let write_bytes = usize::try_from(parts.config.segment_bytes / 4).unwrap_or(Semaphore::MAX_PERMITS);
@@ -217,8 +218,8 @@ impl Raft {
         }
     }
 
-    /// Returns an instant as of which all acknowledged writes are applied here. As long as the peers keep
-    /// confirming the leader, a call costs the leader one response instead of a round of messages.
+    /// Returns an instant such that all writes acknowledged before it are applied here. If a quorum has
+    /// confirmed the leader recently, the leader answers without an extra round of heartbeats.
     pub async fn caught_up(&self) -> Result<Instant, ReadError> {
         let (asked, config) = (Instant::now(), &self.inner.parts.config);
         match reads::last_confirmed(&self.inner).await {
@@ -242,8 +243,8 @@ impl Raft {
         }
     }
 
-    /// Why this node's log accepts nothing more, not even entries that the others commit. Writes through
-    /// another node are then not visible here.
+    /// Returns the reason if this node's log cannot accept any more entries, not even those that the other
+    /// nodes have committed. Writes through another node are then not visible here.
     pub fn stuck(&self) -> Option<String> {
         self.inner.core()?.stuck()
     }
@@ -254,8 +255,8 @@ impl Raft {
         confirmed.await.map_err(|_| ReadError::Stopped)?
     }
 
-    /// Term and index of the last entry of the local log. Of two logs, the one with the greater value has
-    /// more.
+    /// Term and index of the last entry of the local log. Of two logs, the one with the greater pair is more
+    /// up to date.
     pub fn last_entry(&self) -> Option<(u64, u64)> {
         let last = self.inner.core()?.log.last()?;
         Some((last.committed_leader_id().term, last.index))
@@ -297,7 +298,7 @@ impl Raft {
     /// it stopped.
     pub async fn takes_part(&self) {
         let mut standing = self.inner.parts.returning.standing();
-        // The sender lives as long as this handle.
+        // This cannot fail, because the channel's sender lives as long as this handle.
         let _ = standing.wait_for(|standing| *standing == returning::Standing::TakesPart).await;
     }
 

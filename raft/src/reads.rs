@@ -18,7 +18,7 @@ use crate::{
     wire::{Refusal, Request, Response},
 };
 
-/// Maximum reads queued for a confirmation, one per caller. Further callers wait for room in the queue.
+/// Maximum number of reads that wait for a quorum to confirm the leader. Further callers wait for space in the queue.
 const READS_MAX: usize = 16384;
 /// Pause before a read that found no leader is retried.
 pub(crate) const READ_PAUSE: Duration = Duration::from_millis(20);
@@ -44,7 +44,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Obtains one read confirmation, locally or from the leader.
+/// Obtains a read index that a quorum has confirmed, locally or from the leader.
 async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     let core = inner.core().ok_or(ReadError::Stopped)?;
     let node = inner.parts.config.node;
@@ -72,7 +72,8 @@ async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     }
 }
 
-/// The index that covers all writes acknowledged a given time ago, if the leader can determine that locally.
+/// Returns the leader's commit index, and how long ago a quorum last confirmed the leader. The index covers all writes
+/// acknowledged before then. `None` if the leader is unreachable, or cannot answer without contacting its peers.
 pub(crate) async fn last_confirmed(inner: &Inner) -> Option<(u64, Duration)> {
     let core = inner.core()?;
     let leader = core.raft.current_leader().await?;

@@ -26,7 +26,7 @@ type Metrics = openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>
 /// Tells the peer clients whether this leader has lost its quorum, and must therefore send only probes.
 #[derive(Clone)]
 pub(crate) struct Silence {
-    /// Set after openraft has started, which needs the clients first.
+    /// openraft's metrics. They are set later, because the peer clients must exist before openraft can start.
     metrics: Arc<OnceLock<Metrics>>,
     /// Time of each peer's last response.
     responses: Arc<watch::Sender<BTreeMap<NodeId, Instant>>>,
@@ -40,7 +40,7 @@ impl Silence {
     }
 
     pub(crate) fn watch(&self, metrics: Metrics) {
-        // Only the core that created this value sets the metrics.
+        // This cannot fail: the `Core` that owns this value sets the metrics only once.
         let _ = self.metrics.set(metrics);
     }
 

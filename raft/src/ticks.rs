@@ -73,7 +73,7 @@ pub(crate) struct Timers {
     attempted_at: Instant,
     /// The random election timeout of the next attempt.
     timeout: Duration,
-    /// Whether a stall has just postponed an attempt. Stalls do not postpone two attempts in a row.
+    /// Whether the last election attempt was postponed because this node had stalled. Two attempts in a row are never postponed.
     is_postponed: bool,
 }
 
@@ -217,7 +217,8 @@ impl Pulse {
     fn due_to(&self, answered_at: Instant, config: &Config) -> Instant {
         match self.beaten_at.duration_since(answered_at) < config.patience_max() {
             true => (answered_at + config.heartbeat).max(self.beaten_at + config.heartbeat_timeout),
-            // Sending sooner no longer helps.
+            // The peer has been silent for longer than any election timeout, so fast retries cannot prevent
+            // an election. Use the normal interval.
             false => self.beaten_at + config.heartbeat,
         }
     }

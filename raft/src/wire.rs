@@ -24,7 +24,7 @@ const RESPONSE_ROOM_BYTES: usize = 64;
 pub(crate) enum Request<B = Bytes> {
     Append(Append<B>),
     Vote(Canvass),
-    /// Asks whether the peer would vote for the sender. Nothing is promised.
+    /// Asks whether the peer would vote for the sender. The answer does not bind the peer.
     PreVote(Canvass),
     /// Asks the peer to take over as leader once its log reaches `last`.
     Transfer {
@@ -96,7 +96,8 @@ pub(crate) enum Response {
     ReadIndex(u64),
     Writable,
     Refused(Refusal),
-    /// Every write that was acknowledged anywhere this long ago, or earlier, has an index up to this one.
+    /// `index` covers every write that was acknowledged before a quorum last confirmed the leader. The other
+    /// field is the time since that confirmation.
     LastConfirmed {
         index: u64,
         ago: Duration,

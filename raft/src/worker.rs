@@ -1,4 +1,4 @@
-//! Runs blocking work in order, where the disk specifies: on one thread, or as tasks in a simulation.
+//! Runs blocking work in order, on the disk's executor: on one thread, or as tasks in a simulation.
 
 use tokio::sync::{mpsc, oneshot};
 

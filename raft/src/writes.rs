@@ -33,11 +33,11 @@ use crate::{
 /// Pause before writing to a new leader, which is known a few milliseconds before it accepts writes.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 const LEADER_ATTEMPTS: u32 = 40;
-/// Maximum number of command groups in flight: one being written by the followers, and one on its way to
-/// them. Allowing more would only make each group smaller.
+/// Maximum number of command batches (groups) in flight: one being written by the followers, and one on its
+/// way to them. Allowing more would only make each batch smaller.
 const GROUPS_MAX: usize = 2;
-/// Minimum number of commands for a group to be sent while another is in flight. The fixed cost of a group is
-/// then a small part of the total.
+/// Minimum number of commands for a batch to be sent while another is in flight. At this size, the fixed cost
+/// per batch is a small part of the total.
 const COMPANY: usize = 16;
 
 /// The outcome of one command.
@@ -95,24 +95,24 @@ fn unknown(count: usize, why: &str) -> Vec<Written> {
     (0..count).map(|_| Err(WriteError::Unknown { why: why.into() })).collect()
 }
 
-/// Collects waiting commands into groups, and submits each group to the `Core`.
+/// Collects waiting commands into batches, and submits each batch to the `Core`.
 pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut next: Vec<Waiting> = Vec::new();
     let mut under_way = FuturesUnordered::new();
     let mut travelling = 0;
     loop {
-        // Poll the groups in progress first, so that a group is handed over before the next one is formed.
+        // Poll the batches in flight first, so that each batch is submitted to openraft before the next one is formed.
         tokio::select! {
             biased;
             Some(commands) = under_way.next(), if !under_way.is_empty() => travelling -= commands,
-            // Bounded by the commands that may be in progress at once.
+            // No limit is needed here, because the number of concurrent writes is already bounded.
             count = waiting.recv_many(&mut next, usize::MAX) => if count == 0 { break },
         }
         // Drop commands whose callers have already been told that the outcome is unknown.
         next.retain(|waiting| !waiting.answer.is_closed());
         let commands: usize = next.iter().map(|waiting| waiting.commands.len()).sum();
-        // Callers that get their responses together send their next commands at about the same time, so wait
-        // for half of them before sending a second group.
+        // Allow a second batch in flight only if it has at least `COMPANY` commands, and half as many as the first.
+        // Callers that were answered together send their next commands at about the same time, so the wait is short.
         let room = if commands < COMPANY.max(travelling / 2) { 1 } else { GROUPS_MAX };
         if next.is_empty() || under_way.len() >= room {
             continue;
@@ -148,7 +148,7 @@ fn tell(group: Vec<Waiting>, written: Result<Vec<Written>, WriteError>) {
     }
 }
 
-/// Hands commands to the core, and retries while it is becoming the leader.
+/// Submits commands to openraft, and retries while this node is still becoming the leader.
 async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
     for _ in 0..LEADER_ATTEMPTS {
         if core.silence.is_silent() {

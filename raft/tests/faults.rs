@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const ONE: NodeId = NodeId(1);
 
-/// A node alone on `disk`.
+/// Starts a single node without peers on `disk`.
 async fn alone(disk: &MemDisk) -> Result<Member, StartError> {
     let mut config = Config::new(ONE);
     small(&mut config);
@@ -256,7 +256,7 @@ async fn a_node_whose_disk_fails_comes_back_by_itself() {
     group.until(ONE, "is back", |status| status.role == Role::Leader && status.read_only.is_none()).await;
     commands.extend(group.fill(50, 100).await);
     group.agree(&commands).await;
-    // What was read after the failure was durable.
+    // Cut the power, to check that the log recovered after the disk failure was durable.
     let disk = group.kill(ONE, Loss::All);
     group.boot(ONE, disk).await;
     group.agree(&commands).await;

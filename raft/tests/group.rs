@@ -122,7 +122,8 @@ async fn many_reads_share_few_rounds() {
     assert!(bytes < 500, "{bytes} bytes were sent for 500 reads that waited together");
 }
 
-/// Each node checks this once a second, so a heartbeat round per check would grow quadratically with the city.
+/// Each node checks once a second that it is caught up. If every check caused a round of heartbeats, traffic
+/// would grow quadratically with the number of nodes.
 #[tokio::test(start_paused = true)]
 async fn a_node_learns_that_it_is_caught_up_without_a_round_of_messages() {
     let group = Group::of(3, whole_log).await;
@@ -317,7 +318,7 @@ fn writer(group: &Group, node: NodeId, name: usize) -> tokio::task::JoinHandle<(
     })
 }
 
-/// Entries without an answer are sent again before the others' lease has run out.
+/// Shortens the call timeout, so that the leader resends unacknowledged entries before its lease expires on the followers.
 fn repeating(config: &mut Config) {
     whole_log(config);
     config.call_timeout = Duration::from_millis(300);
@@ -388,7 +389,7 @@ async fn a_large_group_does_not_wait_for_the_one_before_and_a_small_one_does() {
     let leader = group.leader().await;
     sleep(SEEN).await;
     let before = group.raft(leader).status().borrow().last_log;
-    // Nothing is committed from here on, so no group ends.
+    // Isolate the leader, so that nothing commits and every batch of writes stays in flight.
     group.switch.isolate(leader);
     let mut asked = tokio::task::JoinSet::new();
     let mut ask = |count: u64| {
@@ -438,7 +439,7 @@ async fn writes_beyond_the_bound_are_refused_at_once() {
 async fn a_peer_that_speaks_for_another_or_nonsense_is_refused_and_changes_nothing() {
     let group = Group::of(3, whole_log).await;
     let before = group.member(ONE).status().term;
-    // A real pre-vote or append would do; nonsense must not panic either.
+    // Malformed requests must be refused without a panic.
     for bytes in [Bytes::new(), Bytes::from_static(b"nonsense"), vec![0xff; 5000].into()] {
         let answer = group.raft(ONE).answer(NodeId(66), bytes).await;
         assert!(!answer.is_empty(), "a refusal is an answer");

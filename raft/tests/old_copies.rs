@@ -61,7 +61,7 @@ async fn an_old_copy_is_brought_level_and_named_by_all() {
 async fn a_peer_that_missed_the_end_of_a_resync_learns_of_it_later() {
     let (mut group, copy, [old, other, leader], _) = copied(whole_log).await;
     drop(group.kill(old, Loss::Nothing));
-    // The resync then lasts long enough to cut a link in the middle of it.
+    // Slow the disk down, so that the resync lasts long enough to cut a link in the middle of it.
     copy.set_delay(Duration::from_millis(20));
     group.boot(old, copy).await;
     while said_of(&group, other, old).is_none() {

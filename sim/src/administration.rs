@@ -38,7 +38,7 @@ use crate::{
     workload::{HOME, TIGHT, name},
 };
 
-/// First id of the short-lived resources, whose absence is no violation.
+/// First id of the short-lived resources. The checks do not require these resources to exist.
 const PASSING: u128 = 1 << 100;
 /// Maximum number of pending follow-up commands, at which no more resources are created.
 const LATER_MAX: usize = 30;
@@ -126,7 +126,8 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     }
 }
 
-/// An image that is registered and never gets data: its upload arrives without having claimed it.
+/// Builds commands for an image that is registered but never gets data. Its `FillImage` is refused, because
+/// no upload was started first.
 fn unfinished_image(id: scp_model::ImageId, name: Name) -> (Command, Vec<Command>) {
     use scp_model::{
         command::{ChangeImage, FillImage, ImageChange, RegisterImage, RetireImage},
@@ -171,7 +172,7 @@ fn approval(token: JoinTokenId, label: Name) -> Vec<Command> {
     vec![
         Command::RequestJoin(Box::new(RequestJoin { admission })),
         Command::ApproveJoin(ApproveJoin { token, node }),
-        // Approval stays off: it would block a server whose token predates an upgrade.
+        // Keep join approval disabled, because it would block a server whose token predates an upgrade.
         Command::SetJoinApproval(SetJoinApproval { is_required: false }),
         // Simulated nodes have no WireGuard.
         Command::SetTunnelEncryption(SetTunnelEncryption { is_on: false }),
@@ -184,7 +185,7 @@ fn egress(project: ProjectId) -> Command {
     Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke: BTreeSet::new() }))
 }
 
-/// Draws a label change. Half of the changes carry a mismatched tag, as after a stale read.
+/// Draws a label change. Half of the changes carry a wrong version tag (ETag), as after a stale read.
 fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     let value = LabelValue::try_from(format!("{}", rng.below(3))).expect("a digit is a value");
     let labels = [(name("floor"), rng.chance(800).then_some(value))].into();

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, ffi::OsString};
 
 use scp_sim::checks::Violation;
 
-/// Calls `run`, and reports a violation if it leaves a new thread. A blocking pool's thread lingers for seconds.
+/// Calls `run`, and reports a violation if a new thread exists afterwards. This also detects the use of a
+/// blocking thread pool, whose idle threads linger for seconds.
 pub fn watch<T>(run: impl FnOnce() -> T) -> (T, Option<Violation>) {
     let before = threads();
     let result = run();

@@ -11,11 +11,12 @@ use scp_state::State;
 
 use crate::host::News;
 
-/// Interval, in log indices, at which one host recounts the state's invariants.
+/// Interval, in log indices, at which the state's invariants are checked from scratch on one host.
 const RECOUNT_EVERY: u64 = 8;
 /// Interval, in log indices, at which complete states are compared.
 const COMPARE_EVERY: u64 = 16;
-/// Beyond this index both checks become rarer as the state grows, or they would dominate a long run.
+/// Beyond this log index, invariant checks and state comparisons become rarer as the state grows, or they
+/// would dominate a long run.
 const OFTEN_UNTIL: u64 = 1024;
 
 /// Whether a check with the interval `every` is due at `index`.
@@ -32,10 +33,10 @@ pub struct Violation(pub String);
 pub struct Checks {
     /// The highest term in which each host led. Its vote in that term was on its disk by then.
     led: BTreeMap<NodeId, u64>,
-    /// Hosts that know of another leader of the term that they led. That leader outranks them
-    /// (docs/decisions/0017), so they must not lead the term again.
+    /// Hosts that led a term and then learned of another leader in the same term. openraft allows that, and
+    /// ranks the later leader higher (docs/decisions/0017), so these hosts must not lead that term again.
     outranked: BTreeSet<NodeId>,
-    /// The audit chain's head after each index: covers every command and its place in the log.
+    /// The latest hash of the audit chain at each log index. It covers every command so far and its position in the log.
     heads: BTreeMap<u64, Digest>,
     /// The complete state at some indices. Comparing records is cheaper than serializing them for a digest,
     /// and a retained state costs memory only for the parts that changed later.

@@ -39,9 +39,9 @@ use crate::{
     world::{Shared, World},
 };
 
-/// Interval at which all hosts synchronize, faults start and clients send requests. Within a window the hosts
-/// run one at a time, the one furthest behind first, until they receive or send a packet. So a packet is late
-/// by at most one window, and only at an idle host.
+/// Length of a simulation step (window). Between windows, all hosts synchronize, faults start and clients
+/// send requests. Within a window the hosts run one at a time, the one furthest behind first, until they
+/// receive or send a packet. So a packet is late by at most one window, and only at an idle host.
 pub const WINDOW_US: u64 = 20_000;
 
 /// The seed and the flags that select a run.
@@ -53,11 +53,11 @@ pub struct Settings {
     pub nodes: Option<usize>,
     /// Runs the workload for this long, without faults.
     pub quiet_ms: Option<u64>,
-    /// See [`Options::add_databases`].
+    /// Adds long-lived databases and frequent server failures: see [`Options::add_databases`].
     pub has_databases: bool,
     /// Processes on data paths hang, and database members lose data.
     pub has_data_faults: bool,
-    /// See [`Options::add_apps`].
+    /// Clients also push applications: see [`Options::add_apps`].
     pub has_apps: bool,
     /// The run ends with outages of the whole city.
     pub has_outages: bool,
@@ -104,7 +104,7 @@ pub struct SimulatedCity {
     checks: Checks,
     laws: Laws,
     now_us: u64,
-    /// Starts and ends of guests, as far as they were checked.
+    /// Total number of guest starts and stops when the running VMs were last checked.
     runs_seen: u64,
 }
 
@@ -139,14 +139,14 @@ impl SimulatedCity {
         if settings.has_data_faults {
             city.shared.stalls.enable();
         }
-        // The previous release has no databases.
+        // Simulate no upgrade in runs with databases, because the earlier release does not support them.
         if !settings.has_databases {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
         }
         city
     }
 
-    /// A city of today's release, on a network that it may share with another one.
+    /// Creates a city that runs the current release, on a network that it may share with another city.
     pub(crate) fn on(
         net: SharedNet,
         options: Options,

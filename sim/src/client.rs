@@ -86,8 +86,8 @@ impl Clients {
                 let nodes: Vec<_> = city.hosts.iter().map(|host| host.id).collect();
                 let what = city.ledger.draw(&mut self.rng, now_us, &nodes);
                 let task = Task { client: number, request: request_id(&mut self.rng), what };
-                // Start the request within the window, so that faults, which start with windows, interrupt it
-                // halfway. A host's instants are up to a millisecond early.
+                // Start the request at a random time within the simulation window, so that a fault at the next window's start can
+                // interrupt it. Record a slightly earlier start, because a host's timers may be up to a millisecond early.
                 let delay_ms = self.rng.below(WINDOW_US / 1000);
                 let begun_us = now_us + delay_ms.saturating_sub(2) * 1000;
                 client.asking = Some(Asking { task: task.clone(), begun_us, asked_us: now_us, on: None });

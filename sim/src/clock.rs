@@ -27,7 +27,7 @@ pub struct HostTime {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Inner {
-    /// The same moment in the city's and the host's own time.
+    /// A moment in simulation time. `own_us` is the same moment on the host's own clock.
     city_us: u64,
     own_us: u64,
     /// Drift of the host's clock in parts per million; negative if it is slow.
@@ -109,7 +109,7 @@ impl HostTime {
         }
     }
 
-    /// The city's time goes on to `to_us`: the server is off, and its clock runs.
+    /// Advances the simulation time to `to_us` while the server is off. Its clock keeps running.
     pub fn pass(&self, to_us: u64) {
         let mut inner = self.inner();
         inner.own_us += to_us.saturating_sub(inner.city_us);

@@ -43,7 +43,7 @@ struct Things {
     /// Each database's status in the newest state, in runs with data faults.
     statuses: BTreeMap<ResourceId, DatabaseStatus>,
     down: BTreeSet<NodeId>,
-    /// See [`Databases::expect_detection`].
+    /// Whether the platform must detect every restored copy: see [`Databases::expect_detection`].
     expects_detection: bool,
     /// The first violated invariant.
     broken: Option<String>,
@@ -53,7 +53,7 @@ struct Member {
     order: EnsureMember,
     /// The member's engine runs with its latest configuration.
     is_running: bool,
-    /// With data faults: the engine does not run until the member has proved its data.
+    /// In runs with data faults, the engine stays stopped until the member has verified that its data is current.
     is_engine_stopped: bool,
     /// The member was the primary when its database went to the trash, and has had no other role since.
     is_dormant_primary: bool,
@@ -77,7 +77,7 @@ struct Disk {
     timeline: u64,
     rows: Vec<u64>,
     sequence: u64,
-    /// The sequence numbers of the other members.
+    /// The sequence numbers received from the other members. A member queries them to detect that its own data is outdated.
     witnessed: BTreeMap<NodeId, u64>,
 }
 
@@ -98,7 +98,8 @@ impl Member {
         }
     }
 
-    /// The disk contents that the state may assume: damage counts only once the data is used.
+    /// The disk contents that the invariant checks use. For a damaged member, these are the contents before
+    /// the damage, which is a violation only once the data is used.
     fn assumed(&self) -> &Disk {
         self.undamaged.as_ref().unwrap_or(&self.disk)
     }
@@ -118,8 +119,8 @@ impl Databases {
         self.things().broken.clone()
     }
 
-    /// Checks that a confirmed member has every acknowledged row, because one of them becomes the next
-    /// primary. Members that are confirmed when a primary is chosen must all have every row.
+    /// Checks the confirmed (synchronous) replicas, from which the next primary is chosen. At least one must have every
+    /// acknowledged row; right after a new primary is chosen, all must. Returns the violation, if any.
     pub fn misjudged(&self, database: ResourceId, status: &DatabaseStatus) -> Option<String> {
         let things = self.things();
         // A member with the last row also has all earlier rows.

@@ -25,7 +25,7 @@ pub fn seed(seed: u64) -> Seeded {
     Seeded(())
 }
 
-/// See [`seed`].
+/// The guard returned by [`seed`]. Dropping it ends the thread's deterministic randomness.
 pub struct Seeded(());
 
 impl Drop for Seeded {
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
 }
 
 unsafe fn system(buffer: *mut u8, length: usize, flags: u32) -> isize {
-    // SAFETY: as the caller promised.
+    // SAFETY: the caller guarantees that `buffer` points to `length` writable bytes.
     let slice = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<std::mem::MaybeUninit<u8>>(), length) };
     let flags = rustix::rand::GetRandomFlags::from_bits_retain(flags);
     match rustix::rand::getrandom(slice, flags) {
@@ -111,7 +111,7 @@ unsafe fn system(buffer: *mut u8, length: usize, flags: u32) -> isize {
 
 /// Fails like a C library function: sets `errno` and returns -1.
 fn failed(error: Errno) -> libc::c_int {
-    // SAFETY: the C library gives each thread a place of its own, which lives as long as the thread.
+    // SAFETY: `errno` is thread-local, and its address is valid for the lifetime of the thread.
     unsafe { libc::__errno_location().write(error.raw_os_error()) };
     -1
 }
@@ -119,7 +119,7 @@ fn failed(error: Errno) -> libc::c_int {
 /// Overrides the C library's `clock_gettime` for the whole process.
 ///
 /// # Safety
-/// `time` points to a place for a time, as for the system call.
+/// `time` points to a writable `timespec`, as for the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let still = || libc::timespec { tv_sec: (EPOCH_MS / 1000) as libc::time_t, tv_nsec: 0 };
@@ -132,7 +132,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         }
         (None, Err(_)) => return failed(Errno::INVAL),
     };
-    // SAFETY: as the caller promised.
+    // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };
     0
 }

@@ -13,12 +13,12 @@ use scp_raft::{
 
 use crate::{city::SimulatedCity, entropy::SplitMix, net::Link};
 
-/// Maximum number of further operations of a disk that is losing power.
+/// Maximum number of operations that a disk still completes after a power cut is scheduled.
 const OPERATIONS_LEFT_MAX: u64 = 8;
 /// Share of power cuts, in thousandths, that interrupt a write of several sectors.
 const LONG_WRITE_PERMILLE: u64 = 600;
 const LONG_WRITE_BYTES: u64 = 520;
-/// How long a power cut waits for those disk operations before it happens between two of them.
+/// How long a scheduled power cut waits for a disk operation to interrupt. After that, the power fails while the disk is idle.
 const OPERATIONS_WAIT_US: u64 = 2_000_000;
 /// Chance, in thousandths, that a fault targets the leader instead of a random host.
 const LEADER_PERMILLE: u64 = 300;
@@ -98,7 +98,7 @@ enum Stop {
 /// For the report: the affected host, the kind of fault, and its scheduled end.
 type Met = (usize, Seen, Option<u64>);
 
-/// Logs the start of a fault. `met` goes only to the report, not to the digest.
+/// Logs the start of a fault. `met` lists the affected hosts for the readable report, and does not affect the trace's digest.
 fn strike(city: &SimulatedCity, who: &str, text: impl Into<String>, met: impl IntoIterator<Item = Met>) {
     let (now_us, text) = (city.now_us(), text.into());
     let trace = &mut city.net.lock().trace;
@@ -245,8 +245,8 @@ impl Faulter {
                 strike(city, &name, format!("stands still for {for_ms} ms"), met);
                 stand_still(city, at, until_us);
                 if self.rng.chance(REACHED_LATE_PERMILLE) {
-                    // The host's clock was paused too, so it resumes in its old role. Peers that could correct it stay
-                    // unreachable for a while, as when switches must relearn where a moved machine is.
+                    // Keep the host isolated for a while after it resumes, as when switches must relearn where a moved machine
+                    // is. Its clock was paused too, so it continues in its old role, and no peer can correct it.
                     city.net.lock().set_apart(city.hosts[at].id);
                     self.ends.push((until_us + self.rng.between(200, 2_000) * 1000, End::Rejoin(at)));
                 }

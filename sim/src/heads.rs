@@ -31,7 +31,8 @@ struct Disk {
     is_linked: bool,
     /// The replica's server has crashed since the guest started, so it may lack unflushed writes.
     has_forgotten: bool,
-    /// Requests that are not yet executed. The bytes of a numbered flush are its mark.
+    /// Requests that the replica has not yet executed, each with its id and payload. A numbered flush carries
+    /// its `Mark` as the payload.
     asked: Vec<(Ticket, Vec<u64>, Command)>,
 }
 
@@ -51,7 +52,7 @@ struct HeadRig {
     /// The city's view: which nodes have replicas, and which of those are in sync.
     city: Order,
     cells: [Cell; CELLS],
-    /// Bytes under each ticket: what is written, or was read.
+    /// The data that each request writes or has read, by request id.
     bytes: BTreeMap<Ticket, Vec<u64>>,
     asked: BTreeMap<Ticket, (Command, Vec<u64>)>,
     /// Requests that were already answered.
@@ -229,7 +230,7 @@ impl HeadRig {
         }
     }
 
-    /// The part of a ticket's bytes that lies in the command's range.
+    /// Returns the part of request `of`'s data that lies in the command's range.
     fn part(&self, of: Ticket, command: Command) -> Vec<u64> {
         let (Command::Write(range) | Command::Zero(range)) = command else { return Vec::new() };
         let whole = match self.asked.get(&of).or_else(|| self.written.get(&of)) {
@@ -376,7 +377,8 @@ impl HeadRig {
         }
     }
 
-    /// Disconnects one of the replicas, which are all in sync. The guest is answered as soon as the city marks it stale.
+    /// Disconnects one replica while all are in sync, and checks that the guest's requests complete once the
+    /// city has marked that replica stale.
     fn go_on_without_one(&mut self) {
         self.break_link(true);
         self.act();
@@ -397,7 +399,7 @@ impl HeadRig {
         self.ensure(false, || "a guest waits for a copy that is away, though another has everything".into());
     }
 
-    /// Without faults everything is answered, and all replicas become equal.
+    /// Runs without faults, and checks that all requests complete and all replicas become identical.
     fn calm_down(&mut self) {
         for _ in 0..20_000 {
             let is_level =
@@ -436,7 +438,8 @@ impl HeadRig {
 
 /// Number of random requests, faults and responses per simulated volume.
 const STEPS: u32 = 1_200;
-/// Number of scripted damage rounds. Random faults seldom leave time for a backup and for writes after it.
+/// Number of times that a replica is deliberately damaged and recovered. Random faults alone seldom leave
+/// time for a backup and for writes after it.
 const DAMAGE_ROUNDS: u32 = 6;
 /// Number of volumes simulated per seed. Each costs no more than a tick of the city.
 const WORLDS: u64 = 3;

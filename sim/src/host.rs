@@ -118,7 +118,7 @@ struct Ends {
     listens: Listens,
 }
 
-/// Tells whether there is anything new to check.
+/// Watches a process's Raft status and applied index for changes that must be checked.
 struct Seen {
     status: watch::Receiver<Status>,
     applied: watch::Receiver<u64>,
@@ -312,7 +312,7 @@ impl Host {
         }
     }
 
-    /// Kills the process between two instants.
+    /// Kills the process abruptly, between two steps of its runtime.
     pub fn kill(&mut self) {
         self.off_since_us = Some(self.time.city_us());
         if let Some(running) = self.running.take() {
@@ -346,8 +346,8 @@ impl Host {
         }
     }
 
-    /// Runs the host until the city's time is `to_us`, or until the end of the instant at which it sends
-    /// something.
+    /// Runs the host until the simulation time `to_us`. If it sends a packet earlier, it stops once it has
+    /// finished the work due at that time.
     pub fn live(&mut self, net: &SharedNet, to_us: u64) {
         let Some(running) = &self.running else { return };
         net.lock().hush();

@@ -1,4 +1,4 @@
-//! The sandboxes of a simulated city's applications. What an instance does follows from its order:
+//! The sandboxes of a simulated city's applications. What an instance does follows from its op (`order`):
 //!
 //! | in the order | effect |
 //! |---|---|
@@ -145,7 +145,7 @@ impl Instances {
         }
     }
 
-    /// Web instances and builds are gone. As the real driver does, a server remembers its tasks.
+    /// Simulates a power cut: the server's web instances and builds disappear. Records of tasks survive, as in the real driver.
     pub fn power_off(&self, me: NodeId) {
         self.things().sandboxes.retain(|(node, _), it| {
             if *node == me && it.run == InstanceRun::Starting {

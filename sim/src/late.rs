@@ -15,7 +15,7 @@ use crate::{city::SimulatedCity, entropy::SplitMix};
 
 /// Number of a server's newest reports that are retained for late delivery.
 const KEPT_MAX: usize = 16;
-/// Share of runs with late reports, in thousandths of those with long-lived databases.
+/// Chance, in thousandths, that a run with long-lived databases also has late reports.
 const RUNS_PERMILLE: u64 = 750;
 /// Chance per window, in thousandths, that a late report arrives.
 const WINDOWS_PERMILLE: u64 = 100;

@@ -20,19 +20,20 @@ use crate::{
 
 /// How long after a server goes off it may still be declared up.
 const OFF_MS_MAX: u64 = 4_000;
-/// How long after its grant ends a VM may still start, in the server's own time: the confirmation is valid
-/// for 3 s, and an op takes less than 1 s unless the hypervisor is slow.
+/// How long after its placement has ended a VM may still start, by the server's own clock. A node's confirmation that
+/// its state is current is valid for 3 s, and an op takes less than 1 s unless the hypervisor is slow.
 const LATE_START_US_MAX: u64 = 5_000_000;
 const LATE_SLOW_START_US_MAX: u64 = LATE_START_US_MAX + 1_500 * SLOW_OP_MS_MAX;
-/// The scheduler's brake: losses within `VANISHING_MS` count together. If they exceed `BRAKE_PERCENT` of the
-/// nodes, evacuation waits until the last lost node has been silent for `BRAKE_HOLD_MS`.
+/// Parameters of the scheduler's brake on mass evacuation. If more than `BRAKE_PERCENT` of the nodes are lost
+/// within `VANISHING_MS`, evacuation waits until the last of them has been silent for `BRAKE_HOLD_MS`.
 const VANISHING_MS: u64 = 60_000;
 const BRAKE_PERCENT: usize = 30;
 const BRAKE_HOLD_MS: u64 = 15_000;
 /// Time until the leader knows that a node may be lost. It queries the observers after a second of silence.
 const KNOWN_MS: u64 = 2_000;
 
-/// Maximum lead of the city's time. Valid clocks may be 10 s ahead and drift; one that is days ahead is ignored.
+/// How far the time in the city's state may be ahead of the true time. Valid clocks may be 10 s ahead and
+/// drift; a clock that is days ahead must be ignored.
 const AHEAD_MS_MAX: u64 = 15_000;
 
 /// How long VMs stay on a server that is up while its `scpd` is not.
@@ -52,10 +53,10 @@ pub struct Laws {
     up: BTreeMap<NodeId, (bool, u64)>,
     evictions: BTreeMap<(NodeId, VmId), Epoch>,
     grants: BTreeMap<VmId, Epoch>,
-    /// Grants that ended, and what each host's own time was then.
+    /// VM placements that have ended, each with every host's own clock reading at that moment.
     ended: BTreeMap<(VmId, Epoch), BTreeMap<NodeId, u64>>,
     running: BTreeSet<(NodeId, VmId, Epoch)>,
-    /// From which index on the data of one project had to stay in the city's country.
+    /// The log index since which a residency rule has confined one project's data to the city's country.
     home_only_since: Option<u64>,
     /// Every VM instance that ever ran.
     ran: BTreeSet<(NodeId, VmId, Epoch)>,
@@ -174,7 +175,8 @@ impl Laws {
         Ok(())
     }
 
-    /// Checks that no VM is placed while a node that was up at its placement still has to remove it.
+    /// Checks that a VM is not placed again while an eviction of it is pending on a node that was up at the
+    /// time of that placement.
     fn nothing_is_granted_twice(&self, state: &State) -> Result<(), String> {
         for ((node, id), evicted) in evicted_vms(state) {
             let placement = state.compute.vms.get(&id).and_then(|vm| vm.placement);
@@ -220,7 +222,8 @@ impl Laws {
     fn what_ended_has_ended(&self, state: &State, hosts: &[Host]) -> Result<(), String> {
         let told = |vm: &Vm, at: Placement| match vm.status.phase {
             VmPhase::Crashed => true,
-            // The VM may have been placed as stopped, or started again since the report.
+            // `Stopped` means that the guest has ended only if it ran under this placement, and no start was
+            // requested since the report.
             VmPhase::Stopped => {
                 vm.status.observed_generation == vm.generation
                     && self.ran.contains(&(at.node, vm.id, at.epoch))
@@ -379,7 +382,8 @@ fn copies_are_there(state: &State, hosts: &[Host]) -> Result<(), String> {
         if let Some(host) = hosts.iter().find(lacks) {
             return Err(format!("{} counts as holding image {}, and never did", host.name, image.name));
         }
-        // An image starts with a holder, and these disks lose nothing. Only a forced removal may lose its only replica.
+        // Every image starts on one node, and simulated image stores lose nothing. So an image may lack a
+        // replica only if every node that had it was removed by force.
         let had_it = |host: &Host| state.nodes.contains_key(&host.id) && host.world.ever_held_image(image.id);
         if image.holders().next().is_none() && hosts.iter().any(had_it) {
             return Err(format!("image {} is given up by its last holder", image.name));

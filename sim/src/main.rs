@@ -256,15 +256,15 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         aloud: flags.replay,
         record,
     };
-    // Create the directory outside the city's thread: after three name collisions more randomness is
-    // requested, which on that thread would come from the seed.
+    // Create the directory outside the simulation's thread. After three name collisions `tempfile` requests
+    // random bytes, which on that thread would come from the seed and change the run.
     let scratch = scratch().expect("a scratch directory can be made");
     let two_cities = flags.two_cities;
-    // A thread of its own: thread-local generators begin afresh.
+    // Use a new thread, so that thread-local random generators start from a clean state.
     let run = std::thread::spawn(move || {
         let _seeded = entropy::seed(seed);
         let begun = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);
-        // This process ends soon, which frees the city's memory sooner than piece by piece.
+        // Do not drop the city: the process exits soon, which frees the memory faster.
         let (mut verdict, company) = alone::watch(|| match two_cities {
             true => ManuallyDrop::new(Federation::new(&settings, scratch.path())).run(),
             false => ManuallyDrop::new(SimulatedCity::new(&settings, scratch.path())).run(),

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::{Flags, play, seconds};
 
-/// Size of the address range with the heap of this process and its forks. The allocator reserves 1 GiB at once.
+/// Size of the heap range for which this process and its children request huge pages. The allocator reserves 1 GiB at a time.
 const HEAP_BYTES: usize = 512 << 20;
 const LARGE_PAGE_BYTES: usize = 2 << 20;
 
@@ -68,19 +68,19 @@ pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> R
 fn advise_large_pages() {
     let somewhere = Box::new(0_u8);
     let start = std::ptr::from_ref(&*somewhere).addr() & !(LARGE_PAGE_BYTES - 1);
-    // SAFETY: this changes how memory is provided, not what it holds. Where it cannot be done, all is as right.
+    // SAFETY: this advice changes only the page size, not the memory's contents. A failure is harmless.
     unsafe { libc::madvise(std::ptr::without_provenance_mut(start), HEAP_BYTES, libc::MADV_HUGEPAGE) };
 }
 
 /// Starts a seed in a forked process, which writes its verdict to the returned file.
 fn start(seed: u64, flags: &Flags) -> Result<(Pid, File)> {
     let mut told = File::from(memfd_create("verdict", MemfdFlags::CLOEXEC).context("no file for a verdict")?);
-    // SAFETY: this process has one thread, so that the copy finds no lock taken by another.
+    // SAFETY: this process is single-threaded, so the child cannot inherit a lock that another thread holds.
     let player = unsafe { libc::fork() };
     if player == 0 {
         // The parent notices a missing verdict.
         let written = play(seed, flags, None).map(|played| write!(told, "{}", played.to_json()));
-        // SAFETY: nothing here has to be done at the end, and what the parent has to do is not the copy's.
+        // SAFETY: the child needs no cleanup, and must not run the parent's exit handlers.
         unsafe { libc::_exit(i32::from(!matches!(written, Some(Ok(()))))) }
     }
     let player = Pid::from_raw(player).filter(|_| player > 0);

@@ -12,7 +12,7 @@ use scp_mutant::Mutation;
 /// Time limit of a run, which normally takes under a second. A hang also counts as finding the bug.
 const SECONDS_MAX: &str = "60";
 
-/// Mutations that show only where servers have addresses.
+/// Seeded bugs that can be found only with the QUIC transport, in which servers have network addresses.
 const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 
 /// Bugs in these files show only between two cities.

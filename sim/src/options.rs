@@ -93,7 +93,7 @@ pub struct Faults {
     pub wrong_clock: u64,
 }
 
-/// Salt of the secondary random generator. With this value, the regression seeds (sim/tests/) keep their cities.
+/// Salt of the secondary random generator. Changing it would change the cities that the regression seeds (sim/tests/) generate.
 const ASIDE: u64 = 82_295;
 
 impl Options {
@@ -104,8 +104,8 @@ impl Options {
         self.faults.power += 20;
     }
 
-    /// Clients push applications, too. A rollout takes seconds and a drain ten, so the faults last longer. VMs still fill
-    /// the smaller servers.
+    /// Adds the application workload. The fault phase gets longer, because a rollout takes seconds and a
+    /// drain ten seconds. Servers get more memory, but little enough that VMs still fill the smaller ones.
     pub fn add_apps(&mut self) {
         self.safety_ms += 30_000;
         self.capacity.memory_mib += 1024;
@@ -133,7 +133,7 @@ impl Options {
                 loss_permille: *rng.pick(&[0, 1, 10, 30]),
             },
             safety_ms: rng.between(20_000, 60_000),
-            // Longer than the longest pause before a guest that keeps ending is started again: five minutes.
+            // This exceeds five minutes, the longest restart backoff of a guest that keeps crashing.
             liveness_ms: 360_000,
             fault_every_ms: rng.between(1_000, 6_000),
             think_ms: rng.between(50, 400),

@@ -78,7 +78,7 @@ const PAYLOAD_BYTES_ETHERNET: usize = 1_472;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Path {
     pub duplicate_permille: u64,
-    /// A larger payload vanishes, as on a path that drops what it does not fragment.
+    /// Maximum datagram payload. Larger datagrams are silently dropped, as on a path that does not fragment.
     pub payload_bytes_max: usize,
 }
 
@@ -114,7 +114,7 @@ impl Papers {
     /// Gives hosts their mesh addresses and certificates before their first start. Only the first host gets
     /// the city key; voters request it.
     pub fn hand_out(seed: u64, hosts: &mut [Host], net: &SharedNet) -> Self {
-        // A generator of its own: in both tiers a seed stands for the same city, work and faults.
+        // Use a separate random generator, so that a seed gives the same city, workload and faults with and without QUIC.
         let mut rng = SplitMix::new(!seed);
         let mut net = net.lock();
         let path = Path::draw(&mut rng);

@@ -192,7 +192,7 @@ impl Recorder {
 
 /// Passes the city's events to its recorder, if it has one.
 impl SimulatedCity {
-    /// Starts a phase: `line` goes to the digest, and `text` to the report.
+    /// Starts a phase of the run: `line` goes into the trace's digest, and `text` into the readable report.
     pub fn begin_phase(&self, line: impl Into<String>, text: &str) {
         let trace = &mut self.net.lock().trace;
         trace.digest_line(self.now_us() / 1000, "city", line);
@@ -264,7 +264,7 @@ fn sentence(kind: &EventKind) -> Option<String> {
         EventKind::NodeDrainStarted => Some("is drained".into()),
         EventKind::NodeSchedulableSet { schedulable: false } => Some("takes no more VMs".into()),
         EventKind::NodeSchedulableSet { schedulable: true } => Some("takes VMs again".into()),
-        // Of other events only the count matters, which the requests already show.
+        // Omit other events. Only their number matters, and the recorded client requests already show it.
         _ => None,
     }
 }

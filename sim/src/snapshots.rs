@@ -12,7 +12,7 @@ use scp_state::State;
 
 use crate::workload::name;
 
-/// The commands of one round of snapshot and reverts. The volumes are filled in by [`complete`].
+/// Builds the commands that snapshot, stop, revert and restart a VM. The volumes are filled in by [`complete`].
 pub fn round(vm: VmId, image: ImageId, number: u64) -> VecDeque<Command> {
     let snapshot = name(&format!("snapshot-{number}"));
     let source = SourceVolume { id: ResourceId::default(), name: name("root"), is_root: true };
@@ -37,14 +37,14 @@ pub fn round(vm: VmId, image: ImageId, number: u64) -> VecDeque<Command> {
     .into()
 }
 
-/// Fills in what the API looks up in the state.
+/// Completes a command with the values that the real API would look up in the state.
 pub fn complete(command: &mut Command, state: &State) {
     if let Command::RecordVmSnapshot(record) = command {
         let root = state.root_of(record.vm).unwrap_or_default();
         record.images.values_mut().for_each(|source| source.id = root);
     }
     if let Command::AcceptReplica(accept) = command {
-        // A damaged volume if there is one, else an intact one, which must be refused.
+        // Choose a volume that has lost data, if any. For an intact volume, the state must refuse the command.
         let volume = state.storage.volumes.iter().max_by_key(|(id, _)| state.data_loss(**id).is_some());
         if let Some((id, status)) = volume {
             (accept.volume, accept.node) = (*id, status.in_sync().next().unwrap_or_default());

@@ -167,7 +167,7 @@ impl Stalls {
         }
     }
 
-    /// Starts the loops of a new `scpd`, on its runtime. It knows nothing of its predecessor's probes.
+    /// Starts the watchdog loops of a newly started `scpd` on its runtime. They know nothing of the previous `scpd`'s probes.
     pub fn supervise(&self, me: NodeId, volumes: &Volumes, facts: &mpsc::Sender<Fact>) {
         if self.is_enabled() {
             let mut things = self.things();
@@ -197,7 +197,7 @@ impl Stalls {
                 let mut silence = before.remove(&process).unwrap_or_default();
                 if silence.is_hung(activity) {
                     self.kill(me, process);
-                    // As in the driver, a fact that does not fit is found by the next observation.
+                    // If the queue is full, drop the fact, as the real driver does. The next observation finds it again.
                     if let Some(fact) = volumes.kill(me, process) {
                         drop(facts.try_send(fact));
                     }
@@ -226,7 +226,7 @@ impl Stalls {
                 self.answer(me, Process::DatabaseProxy).await;
                 Ok(())
             };
-            // After an error the service is retried, and the silence decides.
+            // Ignore an error: the loop retries, and `silence` decides when the proxy counts as hung.
             drop(silence.await_answer(request).await);
             sleep(PROBE_INTERVAL).await;
         }

@@ -12,7 +12,7 @@ use scp_sim::{city::Verdict, recorder::SharedRecord};
 
 use crate::Flags;
 
-/// Writes the report in the formats that the flags request; without a verdict the run broke off.
+/// Writes the report in the formats that the flags request. `verdict` is `None` if the run was aborted.
 pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option<&Verdict>) -> Result<()> {
     let Some(record) = record else { return Ok(()) };
     let mut record = record.lock();

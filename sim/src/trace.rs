@@ -9,7 +9,7 @@ use crate::recorder::Recorder;
 /// How many of the last lines are kept for the report of a failure.
 const LINES_MAX: usize = 20_000;
 
-/// A digest over every event, and the readable ones.
+/// A run's trace: a hash over all events, and the human-readable lines.
 #[derive(Debug)]
 pub struct Trace {
     digest: u64,

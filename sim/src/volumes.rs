@@ -39,7 +39,8 @@ struct Things {
     heads: BTreeMap<(NodeId, ResourceId), Head>,
     /// The disks added to servers, besides their system disks.
     disks: BTreeMap<(NodeId, DiskId), DiskSeen>,
-    /// Number of acknowledged writes, by volume and by the index of the revert that its contents start from.
+    /// Number of acknowledged writes, by volume and by the log index of the last revert before them. Each
+    /// revert starts a new count.
     acknowledged: BTreeMap<(ResourceId, Epoch), u64>,
     reverts: BTreeSet<(ResourceId, Epoch)>,
     /// The first event that was not yet searched for reverts.
@@ -60,11 +61,12 @@ struct Copy {
     starts: u64,
     /// The defect that the last check found.
     defect: Option<Defect>,
-    /// An administrator's acceptance, which is only reported back: a simulated replica that lost writes is never used.
+    /// Set when an administrator has accepted this replica despite data loss. The value is only reported
+    /// back: the simulation never uses a replica that lost writes.
     accepted: Option<u64>,
     file: File,
     backup: File,
-    /// The replica's file before it was damaged, retained until a head has marked it again.
+    /// The replica's file before it was damaged, retained until the replica stores a head's next numbered flush (`Mark`).
     undamaged: Option<File>,
 }
 
@@ -233,7 +235,8 @@ impl Copy {
 }
 
 impl Things {
-    /// The contents that a head of this epoch writes to: each revert starts new ones.
+    /// Returns the key under which the writes of a head with this epoch are counted: the volume, and the
+    /// index of its last revert up to that epoch.
     fn contents(&self, volume: ResourceId, head: Epoch) -> (ResourceId, Epoch) {
         self.reverts
             .range((volume, Epoch(0))..=(volume, head))
@@ -263,7 +266,7 @@ impl Things {
         let run = match head.ended.clone() {
             Some(HeadRun::Closed) => return None,
             Some(run) => run,
-            // As the real driver: nothing is known about a head that does not answer.
+            // Like the real driver, report a head that does not respond as running, without details.
             None if !self.stalls.answers(me, Process::Head(volume)) => HeadRun::Running(HeadSync::default()),
             None => {
                 let acknowledged = self.acknowledged.entry(contents).or_default();

@@ -37,13 +37,13 @@ use crate::{
     snapshots,
 };
 
-/// Projects whose quota is a register.
+/// Number of projects whose VM quota serves as a read/write register for the linearizability check.
 pub const REGISTERS: u64 = 3;
 
 /// The combined record of all clients' requests and responses.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// Acknowledged creations that nobody has asked to undo.
+    /// Departments whose creation was acknowledged, and whose deletion was not requested.
     pub departments: BTreeSet<DepartmentId>,
     pub vms: BTreeMap<VmId, Power>,
     /// VMs whose deletion was acknowledged.
@@ -70,7 +70,7 @@ pub struct Ledger {
     pub apps: Option<Applications>,
     /// Disks whose addition was requested, and whose removal was not.
     disks: Vec<(NodeId, DiskId)>,
-    /// The rest of a round of [`snapshots`].
+    /// The remaining commands of the current snapshot-and-revert sequence from [`snapshots`].
     reverting: VecDeque<Command>,
 }
 

@@ -45,7 +45,7 @@ const EVENTS_MAX: usize = 256;
 /// Interval between the heads' reports. Real heads report changes immediately, but polling suffices here.
 const HEADS_SPEAK_EVERY: Duration = Duration::from_millis(500);
 
-/// The longest that an op takes before its effect; half of it is added after.
+/// Maximum delay before an op takes effect. Half of the drawn delay passes again before the op returns.
 const OP_MS_MAX: u64 = 400;
 /// Replaces `OP_MS_MAX` for a slow hypervisor.
 pub const SLOW_OP_MS_MAX: u64 = 3_000;
@@ -66,7 +66,7 @@ impl Default for Shared {
     }
 }
 
-/// The engines of one server.
+/// One server's simulated hypervisor and image store.
 pub struct World {
     pub engine: Engine,
     /// This server's id, and the city's shared volumes and databases.
@@ -83,7 +83,7 @@ struct Things {
     images: BTreeSet<ImageId>,
     /// All images that this server has ever held.
     held: BTreeSet<ImageId>,
-    /// Chunks and manifests of the images imported here. Copies within a city move no bytes.
+    /// Chunks and manifests of the images imported on this server. Replication within a city is simulated without copying them.
     pieces: BTreeMap<Digest, Bytes>,
     said: Said,
 }
@@ -266,7 +266,8 @@ impl World {
         Some(vm)
     }
 
-    /// As in the real drivers, an old op removes nothing newer. A node issues such ops while it replays its log.
+    /// Refuses a removal with an outdated epoch, as the real drivers do, so that it removes nothing newer. A
+    /// node issues such ops while it replays its log.
     fn fence(&self, op: &Op) -> Result<(), DriverError> {
         let Op::RemoveUnit { unit, epoch } = op else { return Ok(()) };
         let (me, volumes, databases) = self.volumes();
@@ -301,7 +302,7 @@ impl World {
     }
 }
 
-/// One process's driver of the world.
+/// The driver through which one `scpd` process operates on its server's `World`.
 struct SimDriver {
     world: Arc<World>,
     hypervisor: Arc<Fake>,

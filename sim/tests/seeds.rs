@@ -27,7 +27,8 @@ macro_rules! seeds {
     };
 }
 
-// Seeds that once failed are here or in the nightly step `seeds`, each with what it, or an earlier draw of it, found.
+// Regression seeds are here or in the nightly step `seeds`. Each names the bug that it found, possibly with
+// an earlier version of the simulator.
 
 /// Regression: a node reported its own new image as gone, and dropped the only replica.
 #[test]
@@ -75,8 +76,8 @@ seeds! { traced, "quic":
     seed_20_keeps_its_promises_with_quic = 20,
     /// Certificates become due during the run.
     seed_5_keeps_its_promises_with_quic = 5,
-    /// A node renewed its expired certificate while a connection to it was being made: the other end served nothing but
-    /// renewal on it, for minutes, and no end had a reason to dial again.
+    /// Regression: a node renewed its expired certificate during a handshake. For minutes, the peer allowed
+    /// only renewal requests on that connection, and neither side reconnected.
     seed_20448_keeps_its_promises_with_quic = 20448,
 }
 
@@ -131,7 +132,7 @@ fn two_cities(seed: &str) -> String {
 fn two_cities_keep_their_treaty_under_faults() {
     // The refusals that a seed produces change with the code, so run seeds until each has occurred.
     let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
-    // The last refusal is rare, so a seed that is known to meet all three goes first.
+    // The refusal "may not be in" is rare, so start with a seed that is known to produce all three.
     for seed in (13..17).chain(9..13) {
         let told = two_cities(&seed.to_string());
         missing.retain(|refusal| !told.contains(refusal));

@@ -10,7 +10,7 @@ use scp_mesh::{
 };
 use scp_model::NodeId;
 
-/// Answers only the leader's queries about silent nodes.
+/// Answers only the leader's queries about nodes that have missed heartbeats.
 #[derive(Default)]
 pub struct ProbeService(Mutex<Option<Observer>>);
 

@@ -59,7 +59,8 @@ pub fn start_node(
     LoopbackNode::start(command, dir, "127.0.0.1", number)
 }
 
-/// Ports that are free now, for TCP and UDP; another process may be faster, then the start fails.
+/// Finds ports that are currently free for TCP and UDP. They are not reserved, so a server fails to start if
+/// another process takes one first.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut held = Vec::new();
     while held.len() < count {
@@ -72,7 +73,7 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     Ok(held.iter().map(|(port, ..)| *port).collect())
 }
 
-/// A process that keeps a core awake, and yields to everything else.
+/// Starts a lowest-priority busy loop, which keeps a CPU core from sleeping.
 pub fn spinner() -> Result<Process> {
     let mut command = Command::new("nice");
     command.args(["-n", "19", "sh", "-c", "while :; do :; done"]);

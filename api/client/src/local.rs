@@ -26,17 +26,18 @@ use crate::v1::{BackupTargetAddress, Time};
 
 /// Default path of the Unix socket on which `scpd` serves the local root user.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
-/// The query string of `init` and `begin-again` from a caller that sets a recovery code next. Until then the server
-/// refuses new data. Release 0.3 ignores a query, but would reject a new field.
+/// Query string for the `init` and `begin-again` routes, sent by a caller that is about to enable encryption
+/// by setting a recovery code. The server refuses new data until then. It is not a body field, because
+/// release 0.3 rejects unknown fields but ignores the query.
 pub const REQUIRE_ENCRYPTION: &str = "encryption=required";
 
-/// The contents of a server's screen: the browser setup, or the console of a member.
+/// What a server shows on its local screen: how to reach the browser setup or, once the server is in a city, the web console.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LocalSetup {
     pub url: String,
     /// SHA-256 of the certificate at `url`, in hex.
     pub fingerprint: String,
-    /// The one-time code, while the server is in no city.
+    /// The one-time code for the browser setup; `None` once the server is in a city.
     pub code: Option<String>,
     pub city: Option<String>,
     /// PEM of the city's CA.
@@ -76,12 +77,12 @@ pub struct LocalInitialised {
     pub join_address: String,
 }
 
-/// The header of a backup that a server stores by itself.
+/// First line of a backup file that a server writes automatically.
 pub const BACKUP: &str =
     "Backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";
-/// The header of a backup that a partner city has stored. The recovery code opens it.
+/// First line of a backup file from a partner city's vault. The recovery code decrypts such a backup.
 pub const VAULT_BACKUP: &str = "Backup of a city of the Storm Cloud Platform from a vault, for: scpctl init --from-backup FILE --recovery-code-file FILE\n";
-/// The header of a backup that has a passphrase.
+/// First line of a backup file that is encrypted with a passphrase.
 pub const ENCRYPTED_BACKUP: &str =
     "Encrypted backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";
 
@@ -89,11 +90,11 @@ pub const ENCRYPTED_BACKUP: &str =
 #[serde(deny_unknown_fields)]
 pub struct LocalBackup {
     pub passphrase: String,
-    /// Back up this server's own copy of the state, without contacting the others.
+    /// Back up this server's own copy of the state, which may be stale, without contacting other servers.
     pub stale: bool,
 }
 
-/// Requests that a city be restored from the backup that follows.
+/// A request to restore a city from a backup. The backup file follows this value in the request body.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalBeginAgain {
@@ -104,7 +105,7 @@ pub struct LocalBeginAgain {
     /// The recovery code, which decrypts the encryption keys in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_code: Option<String>,
-    /// Without a recovery code: the city continues without the encryption keys in the backup.
+    /// Allows a restore without the recovery code, by discarding the encryption keys in the backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub discard_keys: bool,
 }
@@ -158,7 +159,7 @@ pub struct LocalRebuilt {
     pub warnings: Vec<String>,
 }
 
-/// An object that the city knows, and whose data was on its old servers.
+/// An object that exists in the restored state, but whose data was lost with the city's old servers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalLost {
     /// vm, volume, database or image.
@@ -202,7 +203,7 @@ pub struct LocalRemnant {
     pub what: String,
 }
 
-/// Gives a server the city's secret when too few shares of it are left.
+/// A request to unlock the city's encryption secret on a server when too few key shares remain to reconstruct it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalUnlock {
@@ -238,7 +239,7 @@ pub struct LocalStatus {
     pub other_addresses: Vec<String>,
 }
 
-/// What remains of a city, as this server sees it.
+/// The surviving nodes and data of a city that may have lost its quorum, as this server sees them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalRecovery {
     pub city: String,
@@ -263,6 +264,6 @@ pub struct LocalRemaining {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalRecovered {
-    /// Where the city's previous log is preserved.
+    /// Path at which the Raft log from before the recovery is preserved.
     pub kept: String,
 }

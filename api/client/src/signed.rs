@@ -31,7 +31,7 @@ const EXPORT: &str = "Storm Cloud Platform: an export of a project, signed, form
 const ERASURE: &str = "Storm Cloud Platform: the erasure of a project, signed, form 1";
 const REPLACED: &str = "Replaced at ";
 const SIGNATURE: &str = "signature: ";
-/// Matches only at the start of a line, so that no text inside the JSON can match.
+/// Marks the start of the certificate. The leading newline prevents a match inside a JSON string.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
 
 /// Why a text is not a valid signed statement of a city.
@@ -116,7 +116,7 @@ pub fn verify(text: &str, authority: &str) -> Result<Said, SignedError> {
     verify_with_age(text, authority).map(|(said, _)| said)
 }
 
-/// Like `verify`, but also returns when the CA that vouches for the statement was replaced, if it was.
+/// Like `verify`. If the signer's CA has since been replaced, also returns the time of that replacement.
 pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time>), SignedError> {
     let rest = text.strip_suffix('\n').ok_or(SignedError::Form)?;
     let end = rest.rfind('\n').ok_or(SignedError::Form)? + 1;
@@ -137,7 +137,8 @@ pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time
     signer.map(|(until, _)| (said, Some(until))).ok_or(error)
 }
 
-/// The city's CA in PEM, followed by the former ones. TLS libraries skip those, because their label is not `CERTIFICATE`.
+/// Returns the city's current CA certificate in PEM, followed by its former CAs. TLS libraries skip the
+/// former CAs, because their PEM label is not `CERTIFICATE`.
 pub fn trusted_text(city: &City) -> String {
     let former = city.former_authorities.iter().map(|it| {
         let certificate = it.certificate.replace(" CERTIFICATE-----", " FORMER CA-----");

@@ -65,11 +65,11 @@ pub struct AuditFound {
 pub struct AuditCheck {
     pub files: u64,
     pub entries: u64,
-    /// Index of the oldest entry that is kept.
+    /// Index of the oldest audit entry that is still retained.
     pub from: u64,
     /// Index up to which the entries can be verified against the hash in the city's state.
     pub to: u64,
-    /// Places where the files differ from what was applied, oldest first.
+    /// Points at which the audit files differ from the applied commands, oldest first.
     pub changed: Vec<AuditFault>,
     /// Ranges of entries that this node lacks, as pairs of indexes. Both bounds are exclusive.
     pub missing: Vec<(u64, u64)>,
@@ -77,14 +77,14 @@ pub struct AuditCheck {
     pub trouble: Option<String>,
 }
 
-/// A place in the audit log that differs from what was applied.
+/// A point at which the audit log differs from the commands that were applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditFault {
     /// Path of the file; `None` if it is missing.
     pub file: Option<String>,
     /// The entry's index, if it can still be determined.
     pub entry: Option<u64>,
-    /// The index of the last intact entry before this place.
+    /// Index of the last intact entry before the fault.
     pub after: u64,
     pub why: String,
 }

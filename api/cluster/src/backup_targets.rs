@@ -13,7 +13,7 @@ pub struct TargetTest {
     pub id: RequestId,
     pub step: TargetTestStep,
     pub location: TargetLocation,
-    /// The credentials, sealed as the state stores them.
+    /// The target's credentials, encrypted in the form that the state stores.
     pub credentials: String,
     pub retention: BackupRetention,
 }
@@ -29,12 +29,12 @@ pub enum TargetTestStep {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetFindings {
-    /// The location, completed with the host's keys if none were pinned.
+    /// The tested location, with the SFTP server's host keys filled in if the request pinned none.
     pub location: TargetLocation,
     /// The target's identity; `None` if the location has not been initialised as a target yet.
     pub identity: Option<String>,
     pub protection: TargetProtection,
-    /// The rotation of its repositories' passwords.
+    /// Identifies the key rotation that the passwords of the target's repositories belong to.
     pub rotation: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct BackupProgress {
 pub struct FilesRequest {
     pub repository: RepositoryKey,
     pub object: SavedObject,
-    /// The volumes to search. The first is in the object's own snapshot.
+    /// The backed-up volumes to search for the path. The first one is stored in the same backup snapshot as `object`.
     pub volumes: Vec<VolumeInBackup>,
     pub partition: Option<u32>,
     pub path: String,

@@ -26,7 +26,8 @@ use crate::{CityQuestion, Cluster, ClusterError, Consistency, audit::AuditSearch
 pub const PATH: &str = "/audit-hash";
 const ANSWER_BYTES_MAX: usize = 4 << 10;
 
-/// Builds the signed statement for a partner city that holds this hash of the audit log.
+/// Builds a signed statement about this city's audit log for a partner city. `held` is the hash of that log
+/// that the partner has stored.
 pub async fn statement(
     cluster: &dyn Cluster,
     id: ResourceId,
@@ -93,7 +94,8 @@ pub async fn exchange_audit_hashes(
     Ok(CountersignAudit { treaty: id, witness })
 }
 
-/// Whether the city's chain certainly does not have this hash. A fault or a gap in this server's files proves nothing.
+/// Whether the hash at `point` is definitely absent from the city's audit chain. If damage or a gap in this
+/// server's audit files leaves that uncertain, returns false.
 async fn lacks(cluster: &dyn Cluster, state: &Arc<State>, point: AuditPoint) -> Result<bool, ClusterError> {
     let found = cluster.search_audit(newest_up_to(point.index, None)).await?;
     if found.entries.first().is_some_and(|entry| (entry.index, entry.hash) == (point.index, point.hash)) {

@@ -10,13 +10,13 @@ use crate::ByteStream;
 pub struct OpenFolder {
     pub folder: String,
     pub passphrase: Option<String>,
-    /// The new backup schedule, for which the folder's key is wrapped.
+    /// Names the key of the new backup schedule, which is used to wrap the backup folder's encryption key.
     pub schedule: scp_model::keys::KeyName,
     /// Servers that must not store the backups, each with the reason.
     pub barred: Vec<(scp_model::NodeId, String)>,
 }
 
-/// The details of its folder that a schedule needs.
+/// The identity and encryption key of a backup folder, which a backup schedule needs to use the folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenedFolder {
     pub repository: Digest,

@@ -10,7 +10,7 @@ use crate::{LiveNode, disk_step_mib};
 /// Disk usage, in percent, at which the trash is purged. It is above the first warning of `status`, and below
 /// the point where guests pause.
 const PURGE_PERCENT: u64 = 95;
-/// Maximum age of a measurement, in milliseconds. An older one may predate the last purge.
+/// Maximum age of a disk usage report, in milliseconds. An older report may not reflect the last purge of the trash.
 const MEASURED_WITHIN_MS: u64 = 6_000;
 
 /// The disks from which the trash has to be purged. A disk of `None` is the node's system disk.

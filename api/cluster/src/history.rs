@@ -42,7 +42,7 @@ impl Object {
 
 /// The values of one sample, with counters as totals. `None` means unknown.
 pub type Reading = Vec<Option<f64>>;
-/// The means of one step, with counters as rates per second. Empty if nothing was recorded.
+/// The mean of each measure over one time step, with counters as rates per second. Empty if nothing was recorded.
 pub type Row = Vec<Option<f32>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

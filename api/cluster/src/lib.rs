@@ -112,7 +112,8 @@ pub struct LiveNode {
 }
 
 impl LiveNode {
-    /// Shortens an id to what distinguishes the disks of one node, because gossip messages are small.
+    /// Shortens a disk id to its last four bytes, which keeps gossip messages small and still distinguishes
+    /// the disks of one node.
     pub fn short(disk: DiskId) -> u32 {
         u32::from_be_bytes(*disk.0.as_bytes().last_chunk().expect("an id has 16 bytes"))
     }
@@ -131,8 +132,8 @@ pub struct CityQuestion {
 /// A disk that was prepared for volumes.
 pub type AddedDisk = (DiskId, DiskSeen);
 
-/// The step to which a node rounds the free disk space that it reports. Coarse steps save gossip, since every
-/// change is sent; fine steps are needed for the last gigabytes.
+/// Returns the granularity to which a node rounds the free disk space that it gossips. Every change is sent,
+/// so a coarse granularity saves traffic; a nearly full disk needs a fine one.
 pub fn disk_step_mib(free_mib: u64) -> u64 {
     if free_mib < 4 << 10 { 64 } else { 1 << 10 }
 }
@@ -178,7 +179,7 @@ pub const NO_TREATY_HERE: &str = "there is no treaty with this city; one is need
 pub struct KeyStanding {
     /// The city has a secret, and the node does not have it in memory.
     pub is_locked: bool,
-    /// Why the node cannot use its share of the secret, phrased as an adjective.
+    /// Why the node cannot use its share of the secret. The text completes the sentence "the share is …".
     pub share_fault: Option<String>,
 }
 
@@ -214,7 +215,7 @@ pub struct ServiceHealth {
     pub failures_in_a_row: u64,
     /// Time since the first of the consecutive failures.
     pub failing_for_s: u64,
-    /// Why the last round failed, if it did.
+    /// The error of the service's latest run, if that run failed.
     pub error: Option<String>,
 }
 
@@ -272,7 +273,7 @@ pub enum ClusterError {
     CityUnreachable { city: Name, why: String },
     #[error("{node} cannot be reached: {why}")]
     NodeUnreachable { node: NodeId, why: String },
-    /// A replica serves one point-in-time reader at a time.
+    /// Another snapshot, clone, export or backup is reading the volume, and a replica serves only one such reader at a time.
     #[error("the volume is being read for a snapshot, clone, export or backup")]
     VolumeBusy,
     #[error("too many requests are in progress")]

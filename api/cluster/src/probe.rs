@@ -12,13 +12,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// The target of a node's probe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Target {
-    /// The node's router listens at the port, and the node answers at the floating IP.
+    /// Checks that the node's router listens on `port`, and that the node answers at the floating IP `address`.
     Router { port: u16, address: Option<Ipv4Addr> },
-    /// A request through the node's router to an instance. Without `http`, only a connection.
+    /// Sends a request through the node's router to an application instance. If `http` is `None`, only opens a connection.
     Application { pool: String, http: Option<HttpCheck> },
-    /// The process of an application without a port runs.
+    /// Checks that the process of an application that listens on no port is running.
     Worker(InstanceKey),
-    /// A commit through the node's proxy.
+    /// Commits a transaction through the node's database proxy.
     Database(ResourceId),
     /// A request to the volume's head.
     Volume(ResourceId),
@@ -28,16 +28,16 @@ pub enum Target {
     IscsiTarget(ResourceId),
     /// Finds out which of these VMs are not running.
     Guests(BTreeSet<VmId>),
-    /// The guest has written to its boot disk.
+    /// Checks that the guest has written to its boot disk, as a sign that it has booted.
     GuestBoot(VmId),
     /// Finds out on what kind of storage a backup folder is.
     Folder { path: String, repository: Digest },
-    /// The node answers at a database's floating IP in an external network, and its tenant networks are in order.
+    /// Checks that the node answers at a database's floating IP in an external network, and that its tenant networks are healthy.
     Entrance { external: ResourceId, address: Ipv4Addr },
     /// The guest agent answers. This probe briefly freezes the guest's file systems, so only test restores
     /// use it.
     GuestAgent(VmId),
-    /// The node's router sends the application's requests to this release.
+    /// Checks that the node's router sends the application's requests to release number `live`.
     Release { app: ResourceId, live: u64 },
 }
 

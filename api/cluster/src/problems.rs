@@ -71,7 +71,7 @@ mod tests {
         assert_eq!((problem.code.as_str(), problem.detail.as_str()), ("level_too_low", told));
         let remedy = problem.remedy.expect("it can be fixed");
         assert!(remedy.contains("then on each: systemctl restart scpd"), "{remedy}");
-        // No server runs an old release: the leader is about to raise the format level.
+        // If no server runs an old release, the leader is about to raise the format level, so the remedy is to retry.
         let problem = Problem::from(ClusterError::LevelTooLow { needed, level, behind: vec![] });
         assert!(problem.remedy.expect("it can be fixed").starts_with("Repeat it in a second"));
     }

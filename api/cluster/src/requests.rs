@@ -154,7 +154,8 @@ requests! {
         [20] ListDevices {} -> Result<Vec<Device>, String>;
         /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
-        /// Returns why a database cannot be restored to a point in time, if its backups' file names show that.
+        /// Checks from the names of its backup files whether a database can be restored to a point in time.
+        /// Returns the reason if it cannot.
         [27] CheckRestore { of: ResourceId, period: Period, to: Option<scp_model::Timestamp> } -> Option<String>;
         /// Returns the log lines that the node has for an application or a load balancer.
         [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
@@ -167,13 +168,14 @@ requests! {
         [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
         /// Returns the node's latest sample for the metrics history.
         [41] GetReadings {} -> Vec<(Object, Reading)>;
-        /// Logs in to a LUN, or creates or grows a logical volume, and continues as `FormatDisk` does.
+        /// Logs in to an iSCSI LUN, or creates or grows an LVM logical volume, and then formats that device as `FormatDisk` does.
         [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
         /// Derives the CHAP password of an iSCSI export from its project's key.
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
-        /// Makes the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
+        /// Makes the volume's head on this node zero up to 256 blocks that are damaged on every replica. Returns their offsets.
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
-        /// Compares a part of the in-sync replicas. Returns `None` if release 0.3 started one of their processes.
+        /// Compares a range of a volume's data across its in-sync replicas. Returns `None` if one of the
+        /// volume's processes was started by release 0.3.
         [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, String>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
@@ -189,7 +191,7 @@ requests! {
         [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
         /// Starts a step of the server's package upgrade, and returns without waiting for it.
         [85] UpgradePackages { operation: scp_model::OperationId, step: upgrade::Step } -> Result<upgrade::Status, String>;
-        /// Whether the node has the city's current secret in memory, and its share on disk.
+        /// Returns whether the node has the city's current secret in memory, and its own key share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
         /// Creates a new CA, and has the voters store its key. The reply is the command that activates the
         /// new CA.
@@ -204,7 +206,7 @@ requests! {
         [176] GetMailQueue {} -> (u64, Vec<crate::QueuedMail>);
         /// Connects to a destination outside the city. The reply has the proxy that was used, and the outcome.
         [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), String>);
-        /// Executes a request in the vault that the node has for a partner city.
+        /// Executes a request on the backup vault that the node hosts for a partner city.
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
         /// Makes the node send a request to this city's vault in a partner city.
         [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
@@ -213,7 +215,7 @@ requests! {
         [245] TestBackupTarget { test: TargetTest } -> Option<Result<TargetFindings, String>>;
         /// Derives the password of the city's repository in a target.
         [246] GetBackupPassword { target: Name } -> Result<String, String>;
-        /// Returns the progress of the node's work in a target.
+        /// Returns the progress of the node's running jobs for a backup target.
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
         /// The services of an instance on the node.
         [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;

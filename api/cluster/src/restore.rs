@@ -58,11 +58,11 @@ pub trait OpenBackup: Send + Sync {
     fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize>;
     /// Returns the amount of the volume's data before `cursor`, and a stream of the data from there on.
     fn volume(&self, volume: ResourceId, cursor: u64) -> io::Result<(u64, Extents)>;
-    /// The UEFI variables and the TPM state, for the VM with this key.
+    /// Reads a VM's UEFI variables and TPM state from the backup. `vm` names the encryption key of the VM that receives them.
     async fn firmware(&self, vm: KeyName) -> io::Result<FirmwareStores>;
     fn database(&self) -> io::Result<DatabaseDescription>;
     /// Downloads to this node the files needed to restore a database to a point in time, unless they are
-    /// already here. `counted` wraps each download.
+    /// already here. Each download passes through `counted`, so that the caller can count progress.
     async fn fetch_database(
         &self,
         files: KeyName,

@@ -45,6 +45,6 @@ pub enum ServerProblem {
     FrequentElections {
         count: usize,
     },
-    /// KVM does not work, and nobody chose emulation. The file has the cached result of the probe.
+    /// VMs run under software emulation because KVM does not work, and not because emulation was configured.
     Emulation,
 }

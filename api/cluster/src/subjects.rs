@@ -112,7 +112,8 @@ pub trait Credentials: Send + Sync + 'static {
             false => Ok(value.to_vec()),
         }
     }
-    /// The form in which the state may store a secret: encrypted, if the city has encryption.
+    /// Converts a secret to the form that the state stores: encrypted if the city has encryption at rest, and
+    /// otherwise unchanged.
     async fn seal_secret(&self, _key: KeyName, value: String) -> Result<String, ClusterError> {
         Ok(value)
     }
@@ -132,7 +133,7 @@ pub trait Credentials: Send + Sync + 'static {
 pub trait Storage: Send + Sync + 'static {
     /// Receives an image's data on this node: verifies it, splits it into chunks and stores it on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// Like `take_image`, but accepts any bytes as the disk's contents.
+    /// Like `take_image`, but stores the bytes as a raw disk without detecting their format.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// Removes an image's data that this node received, once the image can no longer be committed.
     async fn discard_image(&self, _image: ImageId) -> Result<(), ClusterError> {
@@ -150,7 +151,7 @@ pub trait Storage: Send + Sync + 'static {
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
     /// Reads a volume's current contents and their length. Its guest keeps running.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
-    /// Reads a snapshot in a volume's replicas from an offset on, with the remaining length.
+    /// Streams a snapshot that is stored in a volume's replicas, starting at an offset. Also returns the remaining length.
     async fn read_snapshot(
         &self,
         _volume: ResourceId,
@@ -161,8 +162,8 @@ pub trait Storage: Send + Sync + 'static {
     }
     /// Captures volumes of a VM at one instant. Its guest keeps running.
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
-    /// Takes a snapshot in the replicas of these volumes, at one instant, and freezes the VM's guest for it.
-    /// Returns `None` if the volumes cannot have one, and must be copied.
+    /// Takes a snapshot of these volumes at one instant, with the VM's guest frozen, and stores it in their replicas.
+    /// Returns `None` if the replicas cannot hold a snapshot, in which case the volumes must be copied.
     async fn take_snapshot(
         &self,
         _vm: Option<VmId>,
@@ -175,8 +176,8 @@ pub trait Storage: Send + Sync + 'static {
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// Lists all backups in a schedule's folder, including those of other schedules and projects.
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
-    /// Reads files on a node that reaches the target. Returns [records](scp_client::v1::FileRecord), which
-    /// also report failures.
+    /// Reads files from a backup, on a node that can reach the backup target. Returns a stream of
+    /// [records](scp_client::v1::FileRecord), which also carry any errors.
     async fn read_backup_files(
         &self,
         _node: NodeId,
@@ -211,14 +212,14 @@ pub trait Connections: Send + Sync + 'static {
 /// Treaties with other cities, and requests to them.
 #[async_trait]
 pub trait Federation: Send + Sync + 'static {
-    /// The text of a treaty for another city to accept, signed by this one; `by` is the user who signs.
+    /// Returns a treaty document signed by this city, for another city to accept. `by` is the user who signs.
     async fn offer_treaty(
         &self,
         terms: TreatyTerms,
         controller: &str,
         by: &str,
     ) -> Result<String, ClusterError>;
-    /// Reads a treaty that another city signed, and signs it where this one has not yet.
+    /// Parses a treaty that another city has signed, and adds this city's signature if it is missing.
     async fn sign_treaty(
         &self,
         document: &str,
@@ -229,7 +230,8 @@ pub trait Federation: Send + Sync + 'static {
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError>;
 }
 
-/// The connections that a job opens to its runner. They end with the job, and dropping them kills it.
+/// The connections that a sandboxed job opens to the operation's runner. The stream ends when the job does,
+/// and dropping the stream kills the job.
 pub type JobConnections = BoxStream<'static, std::io::Result<Box<dyn Duplex>>>;
 
 /// Runs the jobs of operations, which read tenants' files with programs such as psql, in sandboxes without a network.

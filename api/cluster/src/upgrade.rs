@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A step does nothing in a phase that it does not apply to, so it can be repeated.
+/// A step of the package upgrade. Repeating a step is safe, because it does nothing in a phase to which it does not apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {

@@ -83,7 +83,7 @@ fn root(path: &str, versions: &[Version], origin: &str) -> Value {
     let mut views: Vec<Value> = versions.iter().map(|version| version.view(origin)).collect();
     match Service::of(path) {
         Some(Service::Identity) => return json!({ "versions": { "values": views } }),
-        // Nova's list has no media types.
+        // Omit `media-types`, which Nova's version list does not have.
         Some(Service::Compute) => {
             views
                 .iter_mut()

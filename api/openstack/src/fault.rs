@@ -17,7 +17,7 @@ pub(super) type Reply = Result<Response>;
 pub(super) struct Fault {
     pub(super) message: String,
     status: u16,
-    /// The platform's original error, as long as it determines the status.
+    /// The `/v1` problem that this fault was converted from; `None` if there was none, or if the status was overridden.
     problem: Option<Box<Problem>>,
     /// Neutron's name for the error, such as `NetworkInUse`.
     error_type: Option<String>,
@@ -150,7 +150,7 @@ impl From<Problem> for Fault {
     fn from(problem: Problem) -> Self {
         let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
         let fields: Vec<_> = problem.invalid.iter().map(|it| format!("{}: {}", it.field, it.why)).collect();
-        // Pass on the remedy only for these statuses. The others mention headers and routes of `/v1`.
+        // Include the problem's remedy only for these statuses. Remedies for other statuses mention headers and routes of `/v1`.
         let remedy = problem.remedy.as_ref().filter(|_| matches!(problem.status, 403 | 409 | 507));
         let message = match (code, remedy) {
             (Some(Code::Failed), _) => problem.detail.clone(),
@@ -172,7 +172,7 @@ impl From<Problem> for Fault {
     }
 }
 
-/// Converts a fault for the record of an operation. The conversion back gives the same status and message.
+/// Converts a fault so that it can be stored as an operation's error. Converting it back gives the same status and message.
 impl From<Fault> for Problem {
     fn from(fault: Fault) -> Self {
         match fault.problem {

@@ -30,7 +30,7 @@ impl<S: Send + Sync> FromRequest<S> for Envelope {
 }
 
 impl Envelope {
-    /// The content of an envelope that has only this key.
+    /// Deserialises the value under `key`, which must be the body's only top-level key.
     pub(super) fn open<T: DeserializeOwned>(self, key: &str) -> Result<T> {
         match self.single() {
             Ok((found, value)) if found == key => typed(key, value),

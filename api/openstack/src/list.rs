@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Fault, Os, Reply, Result, Service, input::truth, ok};
 
-/// The parameters that the handler has not taken yet.
+/// The query parameters that the handler has not consumed yet.
 pub(super) struct Query(Vec<(String, String)>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {
@@ -35,7 +35,7 @@ impl Query {
         self.0.extract_if(.., |(name, _)| name == key).map(|(_, value)| value).collect()
     }
 
-    /// The last value of a parameter.
+    /// Removes a parameter from the query, and returns its last value.
     pub(super) fn take(&mut self, key: &str) -> Option<String> {
         self.take_all(key).pop()
     }
@@ -99,7 +99,8 @@ impl Query {
         Ok(Page { limit, marker, offset, is_reverse, order, is_descending })
     }
 
-    /// Takes the parameters that name one of `fields`, and `tags` and its variants. Retains the views that match all of them.
+    /// Consumes the query parameters that name one of `fields`, and the tag filters. Retains only the views
+    /// that match all of these filters.
     pub(super) fn filter(&mut self, views: &mut Vec<Value>, fields: &[&str]) {
         for field in fields.iter().filter(|field| **field != "tags") {
             let wanted = self.take_all(field);
@@ -146,7 +147,7 @@ pub(super) struct Page {
     is_reverse: bool,
     /// Each sort key, and whether it is descending.
     order: Vec<(String, bool)>,
-    /// The direction of the items' own order, which breaks ties.
+    /// Whether items that tie on all sort keys are listed in the reverse of their input order.
     is_descending: bool,
 }
 
@@ -203,7 +204,7 @@ impl Page {
     }
 }
 
-/// The request's URL with another marker.
+/// Builds a pagination link: the request's URL with its `marker` parameter replaced.
 fn link(os: &Os, marker: &str, extra: Option<(&str, &str)>) -> Option<String> {
     let current = Url::parse(&os.url(os.uri.path_and_query()?.as_str())).ok()?;
     let same =
@@ -214,7 +215,8 @@ fn link(os: &Os, marker: &str, extra: Option<(&str, &str)>) -> Option<String> {
 }
 
 impl<T> Paged<T> {
-    /// `{"KEY": […], "KEY_links": […]}`, or Keystone's `links`. Views are serialised directly, without a tree of values.
+    /// Builds the list response `{"KEY": […], "KEY_links": […]}`; Keystone uses `links` instead. Views are
+    /// serialised directly, without an intermediate `Value`.
     pub(super) fn reply<V: Serialize>(self, os: &Os, key: &str, view: impl FnMut(T) -> V) -> Reply {
         #[derive(Serialize)]
         #[serde(untagged)]

@@ -33,13 +33,13 @@ pub(super) fn of_operation(display_name: &str) -> Name {
     plain(display_name).unwrap_or_else(|| Name::new("unnamed").expect("it is a name"))
 }
 
-/// Whether `name` is what a VM with this display name would be called if the name were free.
+/// Whether `name` is the VM name that `display_name` maps to when there is no name conflict.
 pub(super) fn gives_vm_name(display_name: &str, name: &Name) -> bool {
     plain(&host_label(display_name)).as_ref() == Some(name)
 }
 
-/// Converts a text to one lower-case label. A VM's name is its guest's host name, which has that form in
-/// Nova.
+/// Converts a text to a single lower-case DNS label, as Nova does for host names, because a VM's name is its
+/// guest's host name.
 fn host_label(text: &str) -> String {
     text.to_ascii_lowercase().replace(['.', '_'], "-")
 }
@@ -48,7 +48,7 @@ fn plain(text: &str) -> Option<Name> {
     Name::new(text).ok().or_else(|| nearest(text, NAME_BYTES_MAX))
 }
 
-/// The letters and digits of a text, with a hyphen between their groups.
+/// Derives a valid name from a text by joining its runs of ASCII letters and digits with hyphens.
 fn nearest(text: &str, bytes_max: usize) -> Option<Name> {
     let words: Vec<_> =
         text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();

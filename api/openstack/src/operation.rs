@@ -1,7 +1,7 @@
 //! Requests of Nova and Cinder that are [operations](scp_server::operations).
 //!
 //! A handler checks its request and plans the [`Steps`]. It answers when they have ended, or when they have registered the
-//! image that they go on to fill. Until then their error is the request's.
+//! image whose data they then copy. A step's error before that point is returned to the client.
 //!
 //! # Caveats
 //! A city below level 4 stores no operation. There the same steps run in a task, which is lost with its server.
@@ -38,7 +38,7 @@ pub(crate) const COPY: &str = "openstack_copy";
 pub(crate) enum Steps {
     Servers(compute::Plan),
     Images(Vec<VolumeCopy>),
-    /// A server's image, and how many backups of its type are kept.
+    /// The copies that create a server's backup image, and the number of backups of that type to retain.
     Backup(Vec<VolumeCopy>, usize),
     Clone(volume::ClonePlan),
 }
@@ -49,8 +49,8 @@ pub(crate) fn created_before(run: &Run) -> &[Subject] {
 }
 
 impl Steps {
-    /// The operation's id. It is that of the first server, or of the last image, because a node retains
-    /// uncommitted data only under its operation's id.
+    /// Returns the operation's id, which equals the id of the first server or of the last image that it
+    /// creates. A node retains uncommitted image data only if it is stored under an operation's id.
     fn id(&self) -> Uuid {
         match self {
             Self::Servers(plan) => plan.first.0,

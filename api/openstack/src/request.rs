@@ -45,12 +45,13 @@ pub(super) struct Os {
     /// The request URI, including the service's prefix and the query.
     pub(super) uri: Uri,
     pub(super) user: UserId,
-    /// The token's project. Only Keystone accepts other tokens; for those it is the nil id.
+    /// The project to which the token is scoped. It is the nil id for a token without a project, which only
+    /// Keystone's routes accept.
     pub(super) project: ProjectId,
     /// Deadline for waits, early enough that the request is still answered within its time limit.
     deadline: Instant,
-    /// How long a step is retried without a quorum. Zero where the client can repeat its request at little
-    /// cost.
+    /// How long a step is retried while the city has no quorum. It is zero for requests that the client can
+    /// cheaply retry itself.
     pub(super) quorum_wait: Duration,
 }
 
@@ -90,8 +91,8 @@ impl Os {
             (_, Service::Identity) => ProjectId::default(),
             _ => return Err(Fault::forbidden("This service needs a token that is scoped to a project.")),
         };
-        // Check the role, because a user also gets a token for a project in which they only have Keystone
-        // directory roles.
+        // Check that the user has a platform role in the project. The token does not prove that, because
+        // Keystone directory roles alone are enough to get one.
         if service != Service::Identity && !call.allowed(Action::ResourceRead, Scope::Project(project)) {
             return Err(Fault::forbidden(
                 "This service needs the role reader, member or manager in the project.",
@@ -195,8 +196,8 @@ impl Os {
     /// Reloads the state.
     pub(super) async fn refresh(&mut self) -> Result<()> {
         self.read(Consistency::Linearizable).await?;
-        // Stop a replaced attempt here. Its steps are refused as stale, and would otherwise be retried as if
-        // they had lost a race.
+        // Stop if this attempt of the operation was cancelled or replaced. Its commands are rejected as
+        // stale, which would otherwise look like a concurrent change and be retried.
         if self.is_fenced_off() { Err(Fault::conflict("The operation was interrupted.")) } else { Ok(()) }
     }
 
@@ -261,7 +262,7 @@ async fn path_parameters(parts: &mut Parts) -> Result<Vec<(String, String)>> {
     Ok(parameters.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
 }
 
-/// The parameters of the route itself, without the project in the service's prefix.
+/// Extracts the route's path parameters, except for the project id in the service's URL prefix.
 async fn own_parameters<const N: usize>(parts: &mut Parts) -> Result<[String; N]> {
     let all = path_parameters(parts).await?.into_iter();
     let own: Vec<_> = all.filter(|(key, _)| key != PATH_PROJECT).map(|(_, value)| value).collect();

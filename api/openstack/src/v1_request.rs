@@ -14,8 +14,8 @@ use uuid::Uuid;
 
 use super::{Fault, Os, Result, input, names};
 
-/// Maximum attempts. When changes to one object race, at least one succeeds in each round, and Terraform
-/// sends ten at a time.
+/// Maximum attempts for a change that conflicts with concurrent changes to the same object. Each conflict
+/// means that another change has succeeded, and Terraform sends ten at a time.
 const ATTEMPTS_MAX: usize = 32;
 /// Maximum size of a response, which describes one object or is the end of a log.
 const RESPONSE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
@@ -63,7 +63,7 @@ impl V1 {
         Self { annotations: Some(annotations), ..self }
     }
 
-    /// Makes the request fail if the subject no longer has this [tag](scp_state::State::tag).
+    /// Makes the request conditional: it fails unless the object still has this [entity tag](scp_state::State::tag).
     pub(super) fn if_match(self, tag: Option<u64>) -> Self {
         Self { tag, ..self }
     }

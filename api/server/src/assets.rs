@@ -42,7 +42,7 @@ const MEDIA_TYPES: [(&str, &str); 6] = [
 ];
 
 impl Bundle {
-    /// Serves the page as the browser setup of a server that is in no city.
+    /// Routes that serve the console in setup mode, for a server that has not joined a city yet.
     pub fn setup_routes(self) -> Router {
         let setup = move || async move { with_nonce(&self.page.replace("<body>", "<body data-setup>")) };
         file_routes::<()>(self).route("/", get(setup)).layer(map_response(restricted))
@@ -90,9 +90,9 @@ fn with_nonce(html: &str) -> Response {
 async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let mut response = with_nonce(bundle.page);
-    // Send HSTS only for the console's host names. It covers all ports of a host, so users cannot accept a
-    // tenant's certificate at a load balancer's port and send it their cookie. Other host names may also
-    // serve applications over plain HTTP.
+    // Send HSTS only for the console's host names, because other host names may serve applications over plain
+    // HTTP. HSTS covers all ports of a host, so it stops a user from accepting a tenant's certificate on a
+    // load balancer's port, which would send the session cookie to that tenant.
     if is_console_host(&server, session::authority(&parts).unwrap_or_default()).await {
         response
             .headers_mut()

@@ -60,7 +60,7 @@ const NOBODY: UserId = UserId::from_u128(0);
 #[derive(Default)]
 struct Trail {
     actor: Option<Actor>,
-    /// A user of another city.
+    /// The caller's name, if the caller is a user of another city.
     visitor: Option<String>,
     /// The project in which a permission was missing.
     project: Option<ProjectId>,
@@ -75,7 +75,7 @@ tokio::task_local! {
 }
 
 fn note(change: impl FnOnce(&mut Trail)) {
-    // Work that outlives its request has no trail.
+    // Ignore the error: `TRAIL` is not set in background tasks that outlive their request.
     let _ = TRAIL.try_with(|trail| change(&mut trail.borrow_mut()));
 }
 
@@ -84,7 +84,8 @@ pub(super) fn note_caller(call: &Call) {
     note(|trail| (trail.actor, trail.visitor) = (Some(call.actor()), visitor));
 }
 
-/// Names a user of another city before the treaty is checked, so that a refusal is recorded too.
+/// Records that the caller is a user of another city. Called before the treaty is checked, so that a refused
+/// request is audited too.
 pub(super) fn note_visitor(who: String) {
     note(|trail| (trail.actor, trail.visitor) = (Some(Actor::User(NOBODY, None)), Some(who)));
 }
@@ -157,7 +158,8 @@ fn short(text: &str, characters_max: usize) -> String {
     text.chars().take(characters_max).collect()
 }
 
-/// Records a password login in the audit log. The entry names `user` if the `typed` name belongs to a user.
+/// Records a password login in the audit log. `typed` is the name that was entered, and `user` is the user
+/// with that name, if any.
 pub(super) async fn login(
     server: &Server,
     user: Option<&User>,
@@ -206,8 +208,8 @@ struct Window {
     written: u32,
     /// Number of audit entries for each user and address that has at least one in this window.
     sources: BTreeMap<Source, u32>,
-    /// For each source over its limit: its last unrecorded attempt, and how many there were. The key `None`
-    /// stands for all sources without an audit entry.
+    /// For each source (user and address) over its limit: its last unrecorded attempt, with the number of
+    /// such attempts. The key `None` groups all sources that got no audit entry in this window.
     omitted: BTreeMap<Option<Source>, (Actor, RecordAttempt)>,
 }
 
@@ -216,8 +218,8 @@ type Source = (Actor, Option<IpAddr>);
 enum Admission {
     Write(RecordAttempt),
     Omitted,
-    /// The first attempt in this window that is over the limit. The caller must record a summary of the
-    /// omitted attempts at this time.
+    /// The attempt is the first in this time window to exceed the limit. The caller must record a summary of
+    /// the omitted attempts at the given instant.
     FirstOmitted(Instant),
 }
 

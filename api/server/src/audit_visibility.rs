@@ -28,7 +28,7 @@ fn is_by(user: UserId, entry: &AuditEntry) -> bool {
     entry.proposal.actor.without_address() == Actor::User(user, None)
 }
 
-/// Whether operators work with this subject. A tenant's deleted objects are not included.
+/// Whether the subject is infrastructure that operators manage. A tenant's objects never count, even after their deletion.
 fn is_of_machines(subject: Subject) -> bool {
     match subject {
         Subject::Node(_) | Subject::JoinToken(_) | Subject::Flavor(_) => true,

@@ -100,7 +100,7 @@ impl Identity {
                 Actor::Program { user: *id, token: token.id, address: None }
             }
             Self::User { id, .. } => Actor::User(*id, None),
-            // Visitors change nothing: their requests are never proposed.
+            // A placeholder id suffices, because users of another city have read-only access and propose no changes.
             Self::Visitor(_) => Actor::User(UserId::from_u128(0), None),
         }
     }
@@ -155,8 +155,8 @@ actions! {
 }
 
 impl Action {
-    /// Whether the action is read-only: it changes nothing, and reveals nothing that grants as much power as
-    /// a change.
+    /// Whether the action is read-only: it changes nothing, and reveals nothing, such as a secret, that would
+    /// let the caller make changes.
     fn only_reads(self) -> bool {
         match self {
             Self::StatusRead
@@ -225,7 +225,7 @@ struct Rule {
     /// Users may act on their own account.
     own: bool,
     city: &'static [CityRole],
-    /// This role in the project, or a higher one.
+    /// The minimum project role that permits the action.
     project: Option<ProjectRole>,
 }
 

@@ -28,8 +28,8 @@ pub(crate) struct Proposals(mpsc::Sender<Waiting>);
 
 impl Proposals {
     /// Returns the collector, and a future that sends all queued proposals to the leader together each time
-    /// it is polled. Poll it after the batch's changes, in the same task, so that it finds every proposal
-    /// made so far. It completes when the last change has.
+    /// it is polled. Poll that future after the batch's changes, in the same task, so that it finds every
+    /// proposal made so far. It completes once all changes have finished.
     pub(crate) fn carried(cluster: Arc<dyn Cluster>) -> (Self, impl Future<Output = ()> + Send) {
         let (queue, waiting) = mpsc::channel(BATCH_CHANGES_MAX);
         (Self(queue), carry(cluster, waiting))

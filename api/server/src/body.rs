@@ -24,7 +24,7 @@ const STRANGER_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Copy)]
 struct Limit(usize);
 
-/// Limits the body of a request that needs no login.
+/// Applies the smaller body size limit for unauthenticated requests.
 pub fn of_stranger(mut request: Request) -> Request {
     DefaultBodyLimit::max(STRANGER_BYTES_MAX).apply(&mut request);
     request.extensions_mut().insert(Limit(STRANGER_BYTES_MAX));
@@ -83,7 +83,8 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     Ok(value)
 }
 
-/// Parses a rejected body again, more thoroughly. This is seldom needed, so it may be slow.
+/// Handles a body that failed to deserialise: retries with numbers like `1.0` read as integers, and otherwise
+/// reports all invalid fields. This path is rare, so it may be slow.
 fn not_taken<T: DeserializeOwned>(
     bytes: &[u8],
     error: &serde_path_to_error::Error<serde_json::Error>,

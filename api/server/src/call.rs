@@ -70,17 +70,17 @@ pub struct Call {
     /// The caller's address; `None` on this server, or for a caller in another city.
     address: Option<IpAddr>,
     key: Key,
-    /// The object's `ETag` as the caller last read it.
+    /// The `ETag` from the request's `If-Match` header, which the object must still have.
     read: Option<u64>,
     /// Label changes to apply together with the request's change.
     pub(crate) labels: LabelChanges,
     /// Annotations to commit with the change.
     pub annotations: Option<Box<AnnotationChange>>,
-    /// The change also protects its subject against deletion.
+    /// Whether the request's commit also enables deletion protection for the object.
     pub(crate) protects: bool,
-    /// The batch in which the request's change is proposed with others.
+    /// If the request is part of a batch, the queue through which the batch's changes are proposed together.
     proposals: Option<Proposals>,
-    /// The change is a step of this operation.
+    /// If the request is a step of an operation, identifies the attempt, so that commands from an outdated attempt are rejected.
     pub(crate) fence: Option<OperationFence>,
 }
 
@@ -280,8 +280,8 @@ impl Call {
         Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
     }
 
-    /// Makes this request's commands [publish](scp_model::operation::Operation::is_published) the operation
-    /// that it belongs to, if any.
+    /// Makes this request's commands [publish](scp_model::operation::Operation::is_published) its operation,
+    /// if it has one. A published operation is not undone if it fails later.
     pub fn publishing(mut self) -> Self {
         self.fence.iter_mut().for_each(|it| it.publishes = true);
         self
@@ -300,7 +300,7 @@ impl Call {
         self.fence.is_some_and(|it| running.get(&it.operation).is_none_or(|now| now.epoch != it.epoch))
     }
 
-    /// Makes this request conditional: it is refused if its subject no longer has this [tag](State::tag).
+    /// Makes this request conditional: it is refused unless the object still has this [entity tag](State::tag).
     pub fn if_match(self, tag: Option<u64>) -> Self {
         Self { read: tag, ..self }
     }

@@ -46,7 +46,8 @@ const ASKER: HeaderName = HeaderName::from_static("x-scp-asker");
 /// Request headers that are forwarded to another city, because they mean the same there.
 const PASSED_ON: [HeaderName; 3] =
     [header::ACCEPT, HeaderName::from_static(v1::CONSISTENCY), HeaderName::from_static(v1::REQUEST_ID)];
-/// Maximum number of addresses sent, so that a city is still found if all of its servers but one have moved.
+/// Maximum number of this city's server addresses sent to a partner city. Sending many lets the partner reach
+/// this city as long as one address is still valid.
 const ADDRESSES_MAX: usize = 32;
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -99,7 +100,8 @@ pub(crate) fn question_of(route: &str) -> Option<Question> {
     })
 }
 
-/// Forwards queries for other cities, and admits the queries that other cities may send.
+/// Middleware that forwards requests addressed to another city, and restricts requests from other cities to
+/// the permitted queries.
 pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     if server.door == Door::City {
         note_visitor(&server, request.extensions().get().copied(), request.headers()).await;
@@ -198,8 +200,8 @@ pub(crate) async fn treaty_in_force(call: &Call, city: &Name) -> Result<Resource
     Ok(resource.id)
 }
 
-/// Headers of a query to another city: the caller's identity, and the request's own headers that mean the
-/// same there.
+/// Builds the headers of a query to another city: the caller's identity, and those of the `given` headers
+/// that are forwarded.
 pub(crate) fn asked_by(call: &Call, given: &HeaderMap) -> Result<HeaderMap, Problem> {
     let passed_on =
         PASSED_ON.into_iter().filter_map(|name| given.get(&name).cloned().map(|value| (name, value)));
@@ -232,7 +234,8 @@ fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> 
 fn asker(call: &Call) -> Asker {
     let roles = match &call.identity {
         Identity::Local(_) => [CityRole::Admin].into(),
-        // A token's limits refer to this city's projects, so it carries no role to another city.
+        // An API token that is limited to a project or a project role gives the caller no roles in another
+        // city, because its limits refer to this city's projects.
         Identity::User { token: Some(token), .. } if token.is_for_projects() => BTreeSet::new(),
         Identity::User { city_roles, .. } => city_roles.clone(),
         Identity::Visitor(_) => BTreeSet::new(),
@@ -241,8 +244,8 @@ fn asker(call: &Call) -> Asker {
 }
 
 impl Visit {
-    /// The read consistency for queries from other cities. The visitor cannot lower it, because a server that
-    /// is cut off from its city does not know whether the treaty still holds.
+    /// The read consistency for queries from other cities. The caller cannot request a stale read, because a
+    /// server that is cut off from its city does not know whether the treaty is still in force.
     pub(crate) fn consistency() -> Consistency {
         if scp_mutant::on("old-treaty-believed") { Consistency::Stale } else { Consistency::Linearizable }
     }
@@ -272,7 +275,8 @@ impl Visit {
             return Err(refused(format!("the treaty with {own} does not let you ask about its {named}"))
                 .remedy("Another treaty can: scpctl federate invite CITY --controller TEXT --until DAY"));
         }
-        // A query for images or servers reveals nothing that is private to a project.
+        // Grant access to projects only for queries about projects, so that a query about images or servers
+        // reveals no project's private data.
         let projects = match self.question == Question::Projects {
             true => {
                 let is_named = |project: &&ProjectId| {
@@ -312,8 +316,8 @@ impl Call {
         self.question(Access::Question, Abroad { city, user, question: parts.uri.to_string() }).await
     }
 
-    /// Checks that an image may be copied to the caller. Within the city it may; for another city, the treaty
-    /// and its owner's policy decide.
+    /// Checks that the caller may copy an image. This always passes for callers in this city. For another
+    /// city, both the treaty and the data policy of the image's project must allow it.
     pub(crate) fn may_copy(&self, image: ImageId) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         let class = self.state.class_of_image(image);

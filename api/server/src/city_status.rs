@@ -35,7 +35,7 @@ pub(crate) struct Audience {
     pub recency: Recency,
 }
 
-/// The status that this node reports without consulting a quorum.
+/// Returns the city's status from this node's local state, without consulting a quorum.
 pub async fn seen_here(cluster: &dyn Cluster) -> Result<v1::Status, ClusterError> {
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let audience = Audience { projects: None, names: Names::Told, recency: Recency::Minute };
@@ -93,8 +93,8 @@ pub(crate) async fn status(
     view::status(state, &agreement, quorum, seen)
 }
 
-/// Whether this node knows that the city has a quorum. It does not if its confirmation is old, or if the
-/// voters needed do not respond.
+/// Determines whether this node can be sure that the city has a quorum. It cannot if its state was last
+/// confirmed too long ago, or if too few voters respond.
 fn quorum(agreement: &Agreement, seen: &Seen, reading: Reading) -> Quorum {
     let answers = |node: &NodeId| !matches!(seen.contacts.get(node), Some(Contact::Silent(_)));
     let leads = agreement.leader.as_ref().is_some_and(answers);

@@ -110,7 +110,8 @@ pub fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: A
     let Some(token) = state.tenancy.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else {
         return;
     };
-    // All nodes that see the token within this period propose the same request, which is applied once.
+    // Derive the request id from the token and the current time period, so that the use is recorded once even
+    // if several nodes propose it.
     let last = token.used_at.map_or(0, |used| used.0).to_be_bytes();
     let this = (now.0 / API_TOKEN_USE_EVERY_MS).to_be_bytes();
     let request = RequestId(super::derived(id.0, &[b"use", &last, &this]));

@@ -64,25 +64,25 @@ impl SubjectKind {
     }
 }
 
-/// A project's events are visible to its readers, and the others to the city's roles. Users also see the
-/// events that concern them.
+/// Whether the caller may see an event. A project's events need read access to that project, and other events
+/// need a city role. Users also see events about their own account.
 pub(crate) fn visible(identity: &Identity, event: &Event) -> bool {
     match (event.project, event.subject) {
         (Some(project), _) => authorize(identity, Action::EventRead, Scope::Project(project)).is_ok(),
         (None, Subject::User(user)) if identity.user() == Some(user) => true,
-        // The names of API tokens are private to their owners.
+        // The names of API tokens are private, so their events need the permission to read all users.
         (None, Subject::ApiToken(_)) => authorize(identity, Action::UserRead, Scope::City).is_ok(),
         (None, _) => authorize(identity, Action::CityEventRead, Scope::City).is_ok(),
     }
 }
 
-/// Sequence number of the oldest event that is kept, or of the next one.
+/// Returns the sequence number of the oldest retained event, or of the next event if none is retained.
 pub(crate) fn oldest(state: &State) -> u64 {
     state.next_event - state.events.len() as u64
 }
 
-/// Whether a watch can start at sequence number `next`. A future number comes from another city, or from
-/// before this city was rebuilt.
+/// Whether a watch can start at sequence number `next` without missing events. A number beyond the next
+/// event's is rejected too: it comes from another city, or from before this city was rebuilt.
 pub(crate) fn is_kept(state: &State, next: u64) -> bool {
     (oldest(state)..=state.next_event).contains(&next)
 }

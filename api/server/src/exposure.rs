@@ -1,4 +1,4 @@
-//! Finds the private files that a release without [serving rules](scp_model::app::serving) serves, such as one of 0.3.
+//! Finds the private files exposed by an application release without [serving rules](scp_model::app::serving), as deployed by 0.3.
 //!
 //! The state has no list of a package's files, so the node that is asked reads the package: once, in the background, and without
 //! storing it. Files that the application has written are not seen.
@@ -55,7 +55,8 @@ impl Default for Exposure {
     }
 }
 
-/// Returns the live release and its code, if that release serves files without access rules.
+/// Returns the number, code archive and program of the application's live release, if that release serves
+/// files without access rules.
 pub(crate) fn unprotected(app: AppRecord<'_>) -> Option<(u64, ImageId, &Program)> {
     let number = app.status.live.filter(|_| app.spec.power == Power::Running)?;
     let release = app.status.releases.get(&number)?;
@@ -122,7 +123,7 @@ async fn read(shared: Arc<super::Shared>, archive: Image, program: Program) -> O
     let files = Files { input: Some(receiver.into_blocking_fd().ok()?.into()), output: None };
     let (id, pending) = (archive.id, chunks(&list).collect::<Vec<_>>());
     let cluster = shared.cluster.clone();
-    // If a chunk is missing, the reader finds the archive truncated.
+    // A missing chunk needs no error handling here: the pipe closes, and the package reader reports a truncated archive.
     let feeding = async move {
         for digest in pending {
             sender.write_all(&cluster.image_piece(&archive, digest).await.ok()?).await.ok()?;

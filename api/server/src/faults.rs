@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::v1::InvalidField;
 
-/// Maximum number of faults per response. Further ones are reported in the next attempt.
+/// Maximum number of errors reported in one response. The client sees the rest after it fixes these and retries.
 const FAULTS_MAX: usize = 32;
 
 /// Human-readable names of the types that serde expects.
@@ -107,10 +107,11 @@ fn shown(place: &[String]) -> String {
     if text.is_empty() { "body".into() } else { text }
 }
 
-/// Returns the body with a placeholder at the fault's place, so that serde continues past it.
+/// Returns a copy of the body with the invalid value replaced or removed, so that serde can proceed to the next error.
 fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -> Option<Value> {
     let (last, parents) = place.split_last()?;
-    // Try a variant name that serde's message suggests. An unknown field has to be removed instead.
+    // As the first substitute, try an enum variant that serde's message lists as expected. No substitute
+    // helps for an unknown field, which is removed instead.
     let known_word = message.split('`').nth(3).map(|word| json!(word));
     let of_each_kind = [json!(""), json!(0), json!(false), json!([]), json!({})];
     let stand_ins = known_word.into_iter().chain(of_each_kind).map(Some).chain([None]);

@@ -96,7 +96,7 @@ async fn bounded(
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
     let done = match upload {
-        // The request has no time limit, but ends when its permission does.
+        // An upload or other long transfer has no time limit, but is aborted if the caller's permission is revoked.
         Some(permit) => tokio::select! {
             biased;
             done = work => Ok(done),
@@ -144,8 +144,8 @@ pub(crate) fn overloaded() -> Problem {
 pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     let problem = match response.extensions_mut().remove::<Problem>() {
         Some(problem) => Some(problem),
-        // The response to a resumed upload was already processed here, as the response to the upload's first
-        // request.
+        // Return a resumed upload's response unchanged: it has already passed through this function as the
+        // response to the upload's first request.
         None if response.extensions().get::<super::upload::Resumable>().is_some() => return response,
         None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await),
         None => None,
@@ -163,7 +163,7 @@ pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     response
 }
 
-/// Converts an error that none of our routes produced.
+/// Converts an error response that did not come from our handlers, such as one of axum's, into a problem.
 pub async fn foreign(response: &mut Response) -> Problem {
     let status = response.status();
     let body = std::mem::take(response.body_mut());

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::{authorize::Identity, call::derived};
 use crate::v1::{self, Problem};
 
-/// Flag beside the checksum that indicates that the request has a body.
+/// Bit above the 32-bit body checksum that is set if the request has a body.
 const HAS_BODY: u64 = 1 << 32;
 
 /// The checksum of a request's body, available once the body has been read.
@@ -66,7 +66,8 @@ impl Key {
 
     pub(crate) fn request(&self, level: Level) -> RequestId {
         if level < Level::RESOURCES {
-            // Servers of the first release have to recognise requests that this one has executed.
+            // Omit the body checksum while the city may have servers of the first release, so that all
+            // servers derive the same id and recognise a retry.
             return RequestId(self.scoped);
         }
         let sum = self.body.0.load(Ordering::Relaxed).to_be_bytes();

@@ -3,7 +3,7 @@
 //! No entry can be written when there is no quorum, when this node is read-only, or when the city's format level is too low for
 //! the command; and one that is not committed within 5 s may be missing. Access is then still allowed, because people need to
 //! diagnose the failure, and `scpd` logs it instead. Queries between cities and remote callers' exports have no such exception:
-//! they are refused unless they are recorded. Nor has the two-person rule: this node's own state then decides.
+//! they are refused unless they are recorded. The two-person rule still applies, based on this node's own state.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ const FOLLOWING_PERIOD_MS: u64 = 600_000;
 impl Call {
     /// Records in the audit log that the caller is about to access the subject.
     pub async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
-        // These two need no residency check: variables are in the Raft log on every node anyway, and zeroing
-        // blocks reads no data.
+        // These two kinds of access need no residency check: environment variables are in the Raft log on
+        // every node anyway, and zeroing blocks reads no data.
         if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
             self.may_pass_here(subject)?;
         }
@@ -41,8 +41,8 @@ impl Call {
         self.record(RecordAccess { access, subject, abroad }).await
     }
 
-    /// Records a read of a log's newest lines, which `--follow` repeats every second. The reads of one period
-    /// share a request id, so the first one stands for all, on any server.
+    /// Audits a read of a log's newest lines, which `--follow` repeats every second. All reads within one
+    /// `FOLLOWING_PERIOD_MS` share a request id, so only the first is recorded, whichever server handles them.
     pub(crate) async fn follow_log(&self, subject: Subject) -> Result<(), Problem> {
         self.may_pass_here(subject)?;
         self.may_read(Access::AppLog, subject).await?;
@@ -62,7 +62,8 @@ impl Call {
         self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
     }
 
-    /// Records a copy into `project` for the other projects whose data it has, if there are any.
+    /// If `source` contains data of projects other than `project`, records for those projects that their data
+    /// was copied into `project`.
     pub(crate) async fn list_copy(&self, source: Subject, project: ProjectId) -> Result<(), Problem> {
         if self.state.level < scp_model::Level::FOURTH || !self.state.has_foreign_data(source, project) {
             return Ok(());
@@ -109,7 +110,8 @@ impl Call {
         let is_copy = matches!(access.access, Access::Copy { .. });
         let must_be_listed =
             is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD || is_copy;
-        // A slow commit must not refuse an export, so only the proposal's own deadline applies.
+        // A remote caller's export, or a copy between projects, is refused unless it is recorded. A slow commit must
+        // not refuse it, so only the proposal's own deadline applies instead of the short timeout.
         let limit = if must_be_listed { Duration::MAX } else { WRITTEN_WITHIN };
         let why = match timeout(limit, self.cluster().propose(proposal)).await {
             Ok(Ok(answer)) => {

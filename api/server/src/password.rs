@@ -21,10 +21,10 @@ use crate::{input::text, v1::Problem};
 
 /// Maximum number of concurrent hashes. They take 128 MiB in all, so logins never exhaust a node's memory.
 const HASHES_MAX: usize = 2;
-/// How long a login waits for its turn to hash: two thirds of the request timeout.
+/// How long a login waits for a password hashing slot: two thirds of the request timeout.
 const TURN_MAX: Duration = Duration::from_secs(20);
-/// Maximum number of waiting logins. It is a quarter of a node's requests in progress, so a flood leaves
-/// capacity for all others.
+/// Maximum number of waiting logins. It is a quarter of a node's limit on concurrent requests, so a flood of
+/// logins leaves capacity for other requests.
 const WAITING_MAX: usize = 256;
 /// Maximum waiting logins from one address, so that a flood from it delays other logins by some seconds but
 /// cannot lock them out.
@@ -44,7 +44,7 @@ fn verify(hash: &str, password: &str) -> bool {
 pub(crate) struct Passwords {
     cost: PasswordCost,
     turns: Arc<Semaphore>,
-    /// The address of each login that waits for a turn.
+    /// The client address of each login that is waiting for a hashing slot.
     waiting: Arc<Mutex<Vec<IpAddr>>>,
 }
 

@@ -121,8 +121,8 @@ impl Call {
     }
 
     /// Removes from a rejection the names of resources that the caller may not see. Servers, public images
-    /// and external networks are shared by all projects, so another tenant's resource can be what uses them.
-    /// The state names that resource as `KIND NAME`, before any comma.
+    /// and external networks are shared by all projects, so a rejection can name another tenant's resource
+    /// that uses them. In the rejection's text, that resource appears as `KIND NAME`, before any comma.
     pub(crate) fn concealed(&self, rejection: Rejection) -> Rejection {
         let is_hidden = |kind: Kind, name: &str| {
             let mut named = self.state.resources_of(kind).filter(|it| it.name.as_str() == name);

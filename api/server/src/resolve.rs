@@ -113,8 +113,8 @@ impl Call {
             }
             super::Identity::User { grants, token, .. } => {
                 let may = |project: &ProjectId| self.allowed(action, Scope::Project(*project));
-                // For a token that is limited to a project, check that project: an administrator may have no
-                // role in it.
+                // If the API token is limited to a project, check that project instead of the user's grants,
+                // because an administrator can have access without a grant.
                 let only = token.and_then(|token| token.limits.project);
                 let projects: Vec<ProjectId> =
                     only.map_or_else(|| grants.keys().copied().collect(), |it| vec![it]);

@@ -33,7 +33,8 @@ const UNCONFIRMED_MS_MAX: u64 = 30_000;
 /// What a token's expiry does to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// The connection ends. Used for sessions, which have no end of their own.
+    /// The connection ends when the token expires. Used for sessions such as consoles, which could otherwise
+    /// stay open indefinitely.
     Ends,
     /// Expiry is ignored. Used for transfers, since a large one may outlast a login.
     Ignored,

@@ -50,7 +50,7 @@ impl<T: Translation + Default> Api<T> {
         self.routes(Door::Network)
     }
 
-    /// On the leader, disables the LDAP users who have left, and updates the roles of the others.
+    /// On the leader, disables the LDAP users who have left the directory, and updates the roles of the remaining ones.
     pub fn recheck_users(&self) -> futures::future::BoxFuture<'static, Result<(), String>> {
         Box::pin(crate::providers::users::recheck_all(Server {
             shared: self.shared.clone(),
@@ -75,7 +75,7 @@ impl<T: Translation + Default> Api<T> {
         operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
     }
 
-    /// Handles the router's requests about staff-only sites.
+    /// Returns the handler for the application router's login requests for staff-only sites.
     pub fn staff_logins(&self) -> StaffLogins {
         StaffLogins::new(Server { shared: self.shared.clone(), door: Door::Network })
     }

@@ -67,7 +67,8 @@ pub(crate) fn clear_cookie() -> HeaderValue {
     format!("{SESSION_COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0").try_into().expect("it is plain text")
 }
 
-/// XORs the signature after the separator `from` with a hash of the request's browser key, which masks or unmasks it.
+/// Masks or unmasks a token by XORing its signature with a hash of the request's browser key. The separator
+/// before the signature changes from `from` to `to`.
 fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option<String> {
     let (payload, signature) = token.split_once(from)?;
     let mask = Sha512::new().chain_update(payload).chain_update(headers.get(BROWSER_KEY)?).finalize();
@@ -76,7 +77,8 @@ fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option
     Some(format!("{payload}{to}{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
-/// Masks a token. Returns `None` if it is already masked, the request has no browser key, or a node could not unmask it.
+/// Masks a token's signature with the browser key. Returns `None` if the token is already masked, the request
+/// has no browser key, or some node may run a release that cannot unmask it.
 pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<String> {
     toggle_mask(headers, token, '.', MASKED).filter(|_| level >= Level::FOURTH)
 }
@@ -156,7 +158,8 @@ fn cross_origin(detail: &str) -> Problem {
 #[derive(Default)]
 pub struct Logouts {
     pending: Mutex<BTreeSet<SessionId>>,
-    /// Serialises logouts by API tokens, so that each one sees the previous when checking their limit.
+    /// Serialises logouts requested with API tokens, so that concurrent ones cannot exceed the limit on a
+    /// user's recorded logouts.
     pub of_programs: tokio::sync::Mutex<()>,
 }
 
@@ -171,7 +174,8 @@ impl Logouts {
     }
 }
 
-/// Ends a session on this node immediately, and on all nodes as soon as possible. Returns the reason if that takes longer.
+/// Ends a session on this node immediately, and on all nodes once the logout is committed. If the commit is
+/// delayed, returns the reason.
 pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<Option<String>, Problem> {
     {
         let mut pending = server.shared.logouts.pending();

@@ -12,8 +12,8 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-/// Maximum number of signatures in each of the two generations. It exceeds a city's concurrent users, and
-/// takes less than 1 MiB. An evicted signature only costs another verification.
+/// Maximum number of signatures in each of the cache's two generations (recent and older entries). It exceeds a city's
+/// concurrent users, and takes less than 1 MiB. An evicted signature only costs another verification.
 const GENERATION_MAX: usize = 8192;
 
 type Hash = [u8; 32];

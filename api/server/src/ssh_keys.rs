@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn a_key_has_the_fingerprint_that_openssh_prints() {
         assert_eq!(public_key(&format!("{KEY}\n")).as_deref(), Ok(KEY));
-        // GitHub publishes this fingerprint for its own host key of that type.
+        // `KEY` is one of GitHub's host keys, and the expected fingerprint is the one that GitHub publishes.
         assert_eq!(fingerprint(KEY), "SHA256:+DiY3wvvV6TuJJhbpZisF/zLDA0zPMSvHdkr4UvCOqU");
     }
 

@@ -32,7 +32,8 @@ const SMALLEST_MIB: u64 = 32;
 /// Maximum concurrent package readers. Each takes a core, and disk space for a few copies of the unpacked
 /// package.
 const READERS_MAX: usize = 2;
-/// Number of temporary copies: each reader's unpacked, repacked (as a WAR) and compressed form.
+/// Maximum number of temporary copies of packages. Each package reader can have three: unpacked, repacked as
+/// a WAR, and compressed.
 const COPIES: u64 = 3 * READERS_MAX as u64;
 /// Disk space left free for the Raft log and the workloads.
 const RESERVE_BYTES: u64 = 512 << 20;
@@ -89,7 +90,8 @@ impl Staging {
         file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
     }
 
-    /// Lets a reader execute a job, within the limits. A job that writes gets `output`.
+    /// Runs a job in a package reader, within the limits on concurrency, space and time. A job that produces
+    /// a file writes it to `output`.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         job: Job,

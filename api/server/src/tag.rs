@@ -22,7 +22,7 @@ pub(crate) fn put(state: &State, subject: Subject, mut answer: Response) -> Resp
     answer
 }
 
-/// The tag that the caller last read. `*` matches any.
+/// Parses the entity tag in the `If-Match` header. `*` matches any tag.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let mut values = headers.get_all(header::IF_MATCH).iter();
     let Some(value) = values.next() else { return Ok(None) };
@@ -38,7 +38,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     }
 }
 
-/// Whether the command can be made conditional: it must change something that has a tag.
+/// Whether the command supports `If-Match`, which requires that it changes an object with an entity tag.
 pub(crate) fn applies_to(command: &Command) -> bool {
     let is_change =
         created(command).is_none() && !matches!(command, Command::RecordAccess(_) | Command::Amend(_));

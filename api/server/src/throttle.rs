@@ -96,7 +96,8 @@ fn key(user: &str, address: IpAddr) -> Key {
 }
 
 impl Throttle {
-    /// The throttle for the passwords of a directory, which locks an account after some failures.
+    /// Creates the throttle for LDAP binds. They need their own limits, because a directory locks an account
+    /// after a few failures.
     pub(crate) fn for_binds() -> Self {
         Self { backoff: Backoff { first: BIND_WAIT, longest: BIND_WAIT }, ..Self::default() }
     }

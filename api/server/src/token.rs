@@ -15,7 +15,7 @@
 //!   invalidates all tokens that it signed);
 //! - the token has not expired and is not dated in the future;
 //! - the user exists, is enabled, and has not revoked tokens since, nor logged this session out;
-//! - its login had a code, if the city requires one.
+//! - its login used a second factor, if the city requires one.
 //!
 //! `issued` is the *state's* time at issue, not a node's clock. A later revocation has a later state time regardless of the
 //! two nodes' clocks, so clock skew cannot let a token outlive its revocation.
@@ -46,7 +46,7 @@ pub const TOKEN_CHARACTERS: usize = PAYLOAD_CHARACTERS + 1 + SIGNATURE_CHARACTER
 /// Domain separator, which keeps a token's signature from being valid for anything else that an identity key
 /// signs.
 const DOMAIN: &[u8] = b"scp access token 1\0";
-/// Tolerated skew between nodes' clocks. It is generous, since the mesh already rejects 5 s.
+/// Tolerated skew between nodes' clocks. It is generous, since the mesh already rejects a skew of 5 s.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// Where a token is accepted: in an `Authorization` header, in a cookie, or in OpenStack's `X-Auth-Token`.
@@ -55,8 +55,8 @@ pub(crate) enum Purpose {
     Bearer = 1,
     Session = 2,
     Keystone = 3,
-    /// An approved command-line login. It is accepted only in exchange for a bearer token, together with the
-    /// verifier from which its id is derived.
+    /// The code that a user gets by approving a command-line login. It can only be exchanged for a bearer
+    /// token, by presenting the secret verifier from which its id was derived.
     Approval = 4,
 }
 
@@ -87,13 +87,14 @@ impl Claims {
         }
     }
 
-    /// Whether the city has not recorded the TOTP code of this token's login. Such a token's id is a UUID of
-    /// version 8.
+    /// Whether the token is from a provisional login, whose use of a TOTP code could not be committed. Such a
+    /// token is marked by an id that is a version 8 UUID.
     pub(crate) fn is_provisional(&self) -> bool {
         self.id.get_version() == Some(Version::Custom)
     }
 
-    /// Whether the token's login needed a code of the user's present second factor.
+    /// Whether the token's login used the user's current second factor, which holds if the token was issued
+    /// after that factor was enabled.
     pub(crate) fn has_second_factor(&self, user: &User) -> bool {
         user.totp.is_some() && self.issued_at > user.second_factor.enabled_at
     }
@@ -132,7 +133,8 @@ fn signed_message(payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> Vec<
 pub struct CheckedLogin<'a> {
     /// The user's record when the password was checked.
     pub user: &'a User,
-    /// A state that includes the login's own entries, unless the user's logins were revoked meanwhile.
+    /// The state from which the token takes its issue time. It includes the log entries that this login
+    /// committed, unless the user's tokens were revoked meanwhile.
     pub state: Arc<State>,
     pub(crate) standing: Standing,
 }

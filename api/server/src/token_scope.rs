@@ -29,7 +29,7 @@ pub enum TokenScope {
     Project(ProjectId),
     /// The user's city roles.
     Domain,
-    /// The same as `Domain`, which is always the default domain.
+    /// Keystone's system scope. It grants the same as `Domain`, because a domain scope always refers to the default domain.
     System,
 }
 
@@ -52,7 +52,8 @@ impl Scoped {
             TokenScope::System => (3, Uuid::nil()),
         };
         let mut bytes = [0; SCOPED_BYTES];
-        // The highest bit marks an API token, whose id may be all zeros.
+        // The top bit of the second byte says whether an API token is present. An id of all zeros cannot mean
+        // "none", because it is a valid id.
         (bytes[0], bytes[1]) = (self.methods, kind | u8::from(self.api_token.is_some()) << 7);
         bytes[2..18].copy_from_slice(project.as_bytes());
         bytes[18..].copy_from_slice(self.api_token.unwrap_or_default().0.as_bytes());
@@ -73,7 +74,8 @@ impl Scoped {
         Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
     }
 
-    /// The ids of the directory's roles in the scope. An API token that is limited to a role or to reading carries none.
+    /// Returns the ids of the Keystone directory roles that the user has in the token's project. Empty if the
+    /// login used an API token that is read-only or limited to a role.
     pub fn extra_roles(self, user: UserId, state: &State) -> BTreeSet<&str> {
         let token = self.api_token.and_then(|id| state.tenancy.api_tokens.get(&id));
         let is_limited = token.is_some_and(|token| token.limits.role.is_some() || token.limits.is_read_only);

@@ -57,7 +57,8 @@ pub(crate) fn read_secret(text: &str) -> Result<TotpSecret, String> {
     secret.ok_or_else(|| "is not base32 of 16 to 64 bytes".into())
 }
 
-/// The time step whose code this is. The steps before and after the current one count too, for clock skew and slow typing.
+/// Returns the TOTP time step for which `code` is valid. The previous and the next step are accepted too, to
+/// allow for clock skew and slow typing.
 pub(crate) fn step_of(secret: &TotpSecret, code: &str, now: Timestamp) -> Option<u64> {
     let (current, code) = (now.0 / 1000 / STEP_S, code.replace(' ', ""));
     let is_its = |step: &u64| totp_custom::<Sha1>(STEP_S, DIGITS, &secret.0, step * STEP_S) == code.trim();
@@ -66,7 +67,7 @@ pub(crate) fn step_of(secret: &TotpSecret, code: &str, now: Timestamp) -> Option
 
 /// Size of a recovery code. It has 80 bits, so its hash needs no salt.
 const RECOVERY_CODE_BYTES: usize = 10;
-/// How long after a login with a code its user can change a second factor, or create an API token.
+/// How long after logging in with a second factor a user may change a second factor or create an API token.
 const FRESH_MS: u64 = 10 * 60_000;
 
 /// New recovery codes, in groups of four characters.
@@ -89,15 +90,15 @@ pub(crate) fn recovery_hash(code: &str) -> scp_model::Digest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Recorded,
-    /// Only this node knows that the code is used, so the login is valid only here, and only until the city
-    /// commits again.
+    /// The code's use could not be committed, so only this node knows of it. The login is valid only on this
+    /// node, and only until the city can commit again.
     Provisional,
 }
 
 /// This node's in-memory record of used and wrong TOTP codes.
 pub(crate) struct Codes {
     throttle: Throttle,
-    /// The accepted codes that are still valid: at most three for a user.
+    /// The time step and user of each accepted code that has not expired, to prevent its reuse. There are at most three per user.
     used: Mutex<BTreeSet<(u64, UserId)>>,
 }
 
@@ -160,7 +161,7 @@ impl Codes {
         Ok(standing)
     }
 
-    /// Returns the time step of a TOTP code, or that it is wrong. A code that was used before is an error.
+    /// Checks a TOTP code, and returns either its time step or a value that marks it as wrong. Fails if the code was used before.
     fn new_step(
         &self,
         cluster: &dyn Cluster,
@@ -188,8 +189,8 @@ impl Codes {
 async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -> Result<Standing, Problem> {
     let (request, actor) = (RequestId(Uuid::new_v4()), Actor::User(used.user, Some(address.to_canonical())));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
-    // Without a leader, wait only briefly: the login has already waited for one, and its client gives up
-    // after ten seconds.
+    // If there is no Raft leader, use a short timeout: the login has already spent time waiting for a leader,
+    // and its client gives up after ten seconds.
     let within =
         if cluster.agreement().leader.is_some() { RECORDED_WITHIN } else { Duration::from_millis(500) };
     match timeout(within, cluster.propose(proposal)).await {

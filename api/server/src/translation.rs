@@ -14,14 +14,15 @@ pub trait Translation: Send + Sync + 'static {
     fn routes(&self, server: Server, v1: Router) -> Router;
     /// Whether the path is one of this API's, with or without a route.
     fn serves(&self, path: &str) -> bool;
-    /// Whether the route may copy a whole disk. Such a request has no time limit, and ends with its permission.
+    /// Whether the route may transfer a whole disk. Such a request has no time limit, but is aborted if the
+    /// caller's permission is revoked.
     fn is_transfer(&self, method: &Method, route: &str) -> bool;
-    /// The message of an error response that is not finished yet.
+    /// Returns the error message of a response that `finish` has not processed yet.
     fn error_message<'a>(&self, response: &'a Response) -> Option<&'a str>;
     /// Adds this API's error body and headers to the response for a path that it [serves](Self::serves).
     async fn finish(&self, path: &str, response: Response, request_id: &str) -> Response;
-    /// Whether operations of this kind are this API's.
+    /// Whether this API implements operations of the given kind.
     fn executes(&self, kind: &str) -> bool;
-    /// Runs one attempt at such an operation.
+    /// Runs one attempt of an operation that this API implements.
     async fn execute(&self, run: &Run, work: &Workflow, v1: Router) -> Result<(), Problem>;
 }

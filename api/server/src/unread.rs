@@ -67,7 +67,8 @@ impl HttpBody for Lent {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(context));
-        // hyper reports a stream that was reset with NO_ERROR as the end of the body, also if bytes are missing.
+        // Detect a truncated body: hyper reports an HTTP/2 stream that was reset with NO_ERROR as a normal
+        // end, even if bytes are missing.
         if frame.is_none() && self.version == Version::HTTP_2 && !self.is_end_stream() {
             let reset = io::Error::new(io::ErrorKind::UnexpectedEof, "the client reset the stream");
             self.body = None;
@@ -90,7 +91,7 @@ impl Drop for Lent {
         if let (Some(body), Some(back)) =
             (self.body.take().filter(|body| !body.is_end_stream()), self.back.take())
         {
-            // Nothing waits for the body if the request was abandoned.
+            // Ignore the error: the receiver is gone if the request was abandoned.
             let _ = back.send(body);
         }
     }

@@ -88,7 +88,7 @@ async fn city_with_secrets() -> FakeCity {
         .ok();
     go_live(&city);
     patch(&city, "member", "/v1/apps/shop", json!({ "env": { "TOKEN": "s3cret-second" } })).await.ok();
-    // Refusals are audited too.
+    // Also send a secret in a request that is refused, because refusals are audited too.
     patch(&city, "member", "/v1/apps/shop", json!({ "env": { "1": "s3cret-refused" } }))
         .await
         .problem("invalid");

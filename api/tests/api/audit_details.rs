@@ -76,7 +76,7 @@ async fn an_access_that_is_refused_or_fails_does_not_read_done() {
     assert_eq!((&*question.what, question.outcome), ("ask braga /v1/nodes", Some(AuditOutcome::Refused)));
     assert!(question.refused.is_some_and(|why| why.contains("does not let you")));
 
-    // The VM is on no node, so it has no console log.
+    // The VM is not placed on any node, so reading its console log will fail.
     asking.vm("web").await;
     assert!(!asking.get("member", "/v1/vms/web/console-log").await.status.is_success());
     let access = entries(&asking, "limit=2").await.remove(0);

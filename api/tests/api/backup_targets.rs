@@ -21,7 +21,8 @@ use crate::{
 
 const NAS: &str = "/v1/backup-targets/nas";
 
-/// Simulates the test of a target, whose identity is its URL. The first node has not mounted `/mnt/nas`.
+/// Simulates a node's test of a backup target, using the URL as the target's identity. The first node behaves
+/// as if `/mnt/nas` were not mounted.
 pub fn findings(
     cluster: &TestCluster,
     node: NodeId,

@@ -24,7 +24,8 @@ pub const TREATY: ResourceId = ResourceId::from_u128(0x7e);
 pub const OTHER_CITY: &str = "braga";
 const TREATY_LASTS_MS: u64 = 3_600_000;
 
-/// Two cities whose treaty allows the first every kind of query. The second has the public image `atlas`.
+/// Creates two cities with a treaty that lets the first send every kind of query to the second. The second
+/// has the public image `atlas`.
 pub async fn partners() -> (FakeCity, FakeCity) {
     let (asking, asked) = (FakeCity::risen().await, FakeCity::risen().await);
     for city in [&asking, &asked] {

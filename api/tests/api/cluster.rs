@@ -79,7 +79,7 @@ pub struct TestCluster {
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
     pub images: Mutex<BTreeMap<ImageId, Bytes>>,
     pub quorum: Mutex<bool>,
-    /// The state's age while there is no quorum.
+    /// The staleness that reads report while there is no quorum, in milliseconds.
     pub outage_ms: AtomicU64,
     voters: Mutex<Vec<NodeId>>,
     leader: Mutex<NodeId>,
@@ -100,7 +100,7 @@ pub struct TestCluster {
     pub partner: OnceLock<Router>,
     /// Modifies the state that reads return, to simulate the scheduler and the nodes.
     pub seen_as: OnceLock<fn(&mut State, NodeId)>,
-    /// The outcome of each probe. None: the nodes run a release without probes.
+    /// Decides the outcome of each probe. Returning `None` simulates nodes whose release does not support probes.
     pub probes: Mutex<fn(&Target) -> Option<Outcome>>,
     /// The metrics history that each node returns for any object; `None` makes the node hang.
     pub history: Mutex<BTreeMap<NodeId, Option<Vec<Row>>>>,

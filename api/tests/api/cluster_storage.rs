@@ -27,7 +27,8 @@ impl TestCluster {
         self.apply_as(Actor::Node(self.node), Command::Report(batch)).result.expect("the report is accepted");
     }
 
-    /// Gives each volume a replica and an unfinished snapshot. Volumes without a snapshot are copied, unless they were restored.
+    /// Enables snapshots in replicas by giving each volume a replica and an unfinished snapshot. The test
+    /// cluster falls back to a full copy for a volume that has no snapshot, unless the volume was restored.
     pub fn allow_snapshots(&self) {
         for (volume, status) in self.snapshot().storage.volumes {
             let assign = AssignReplica { volume, node: self.node, wanted: true, basis: status.revision };
@@ -128,7 +129,7 @@ impl Storage for TestCluster {
         Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
     }
 
-    /// Only an export's snapshot has data, which takes 70 minutes to read.
+    /// Returns data only for the snapshot of a project export. Reading it takes 70 minutes of simulated time.
     async fn read_snapshot(
         &self,
         volume: ResourceId,

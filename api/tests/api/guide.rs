@@ -7,7 +7,7 @@ use crate::{ask::Frames, city::FakeCity};
 
 const GUIDE: &str = include_str!("../../../docs/api.md");
 
-/// The contents of the guide's blocks in that language.
+/// Returns the contents of the guide's code blocks that are tagged with `language`.
 fn blocks(language: &str) -> Vec<&'static str> {
     let mark = format!("```{language}\n");
     GUIDE.split(&mark).skip(1).map(|rest| rest.split("\n```").next().expect("a block ends")).collect()

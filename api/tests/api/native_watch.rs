@@ -103,7 +103,7 @@ async fn everybody_is_told_what_http_lists_to_them_and_no_more() {
     for user in ["operator", "auditor", "manager", "member", "reader", "stranger", "nobody"] {
         let expected = listed(&city, user, "").await;
         let mut subscription = begin(&by(&city, user).await, Filter::default(), Some(0)).await;
-        // Past events arrived together with `Ready`, so the watch can be ended now.
+        // All past events arrived together with `Ready`, so disabling the user ends the watch without losing any.
         let disabled = json!({ "enabled": false });
         city.by("admin", Method::PATCH, &format!("/v1/users/{user}")).json(disabled).send().await.ok();
         let (told, end) = rest(&mut subscription).await;

@@ -80,7 +80,7 @@ impl Client<'_> {
         self.add(&format!("servers/{id}/action"), action, status).await
     }
 
-    /// The statuses right after an action, and once the node has executed it.
+    /// Sends a server action, and returns the server's status immediately afterwards and once the node has executed the action.
     async fn through(&self, id: &str, action: Value) -> [Value; 2] {
         self.act_on(id, action, 202).await;
         let during = self.server(id).await["status"].take();
@@ -326,7 +326,7 @@ async fn a_server_gains_and_loses_devices_and_security_groups() {
     let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let (id, volume) = (os.running(json!({ "imageRef": image })).await, os.volume(None).await);
-    // A stopped server has no guest to wait for.
+    // Stop the server first, so that the device changes below do not wait for a guest to apply them.
     os.through(&id, json!({ "os-stop": null })).await;
     let (attachments, interfaces) =
         (format!("servers/{id}/os-volume_attachments"), format!("servers/{id}/os-interface"));

@@ -1,4 +1,4 @@
-//! Keystone's directory: registered services, further roles, groups, domains and blobs.
+//! Keystone's directory: registered services, custom roles, groups, domains and blobs.
 
 use axum::http::Method;
 use scp_model::{ProjectId, UserId};

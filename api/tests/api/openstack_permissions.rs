@@ -13,7 +13,7 @@ use crate::{
     openstack::{Client, hex},
 };
 
-/// One mount point of each service. The others have the same handlers.
+/// One URL prefix for each service. A service's other prefixes lead to the same handlers.
 const MOUNTS: [&str; 7] = [
     "/identity/v3/",
     "/compute/v2.1/",
@@ -41,7 +41,8 @@ fn routes(city: &FakeCity) -> BTreeSet<String> {
         .collect()
 }
 
-/// The table, and the rows for tags and metadata, which are the same for several collections.
+/// Returns the rows of the permission table, plus generated rows for tags and metadata, which are the same
+/// for several collections.
 fn rows() -> Vec<String> {
     let table = include_str!("openstack_permissions.txt").lines();
     let mut rows: Vec<_> =
@@ -94,7 +95,7 @@ async fn caller<'a>(city: &'a FakeCity, user: &str) -> Caller<'a> {
     }
 }
 
-/// The ids of the objects that exist before the table is run.
+/// Returns the ids of the fixture objects that exist before the permission table's requests are sent.
 async fn given(city: &FakeCity) -> BTreeMap<String, String> {
     report(city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
     let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
@@ -118,7 +119,7 @@ fn complete_backups(city: &FakeCity) {
     }
 }
 
-/// Runs the table. Returns the ids of the project's objects, and the rows that failed.
+/// Sends each request in the permission table. Returns the ids of the project's objects, and the rows that failed.
 async fn play(city: &FakeCity) -> (Vec<String>, Vec<String>) {
     let (member, reader, stranger) =
         (caller(city, "member").await, caller(city, "reader").await, caller(city, "stranger").await);

@@ -1,4 +1,4 @@
-//! Tests of what `where` lists outside the city, and of policies for data in transit.
+//! Tests of the data copies outside the city that `scpctl where` lists, and of policies for data in transit.
 
 use axum::http::Method;
 use scp_api::{
@@ -249,7 +249,8 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
         city.by("stranger", Method::PUT, &target).send().await
     };
     restore().await.problem("data_forbidden");
-    // The register still names the owner if the backup's volume is gone.
+    // The restore is refused even if the backup's volume is gone, because the register of copies still names
+    // the project that owns the data.
     city.cluster.backups.lock().expect("no panic")[0].volume = scp_model::ResourceId::from_u128(7);
     restore().await.problem("data_forbidden");
     city.put("admin", "/v1/projects/other/data-rules", rules("personal:eea")).await.ok();

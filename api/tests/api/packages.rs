@@ -137,7 +137,7 @@ async fn only_the_uploader_deploys_and_a_repeat_with_the_key_is_done_once() {
     let (first, index) = (send().await.ok(), city.cluster.snapshot().index);
     assert_eq!((send().await.ok(), city.cluster.snapshot().index), (first, index));
     city.post("member", &target, body.clone()).await.problem("not_found");
-    // A retried deployment must not delete another upload that root has since made under the same id.
+    // A retried deployment must not delete another upload that the root user has since made under the same id.
     let roots = target.replace("/deploy", "?name=staged-package&project=default");
     for status in [201, 200] {
         let put = city.ask(Method::PUT, &roots).local().header("content-length", "4");

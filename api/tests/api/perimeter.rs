@@ -1,4 +1,4 @@
-//! Where tenants' networks meet the servers': overlapping ranges, allowances, and what `network trace` says of them.
+//! Where tenants' networks meet the servers': overlapping ranges, egress rules, and what `network trace` says of them.
 
 use axum::http::Method;
 use scp_model::{
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{ask::Reply, city::FakeCity};
 
-/// The server reports that its address 10.0.0.1 is in a subnet of that length, and that it has a second interface.
+/// Makes the server report that its address 10.0.0.1 has the prefix length `prefix`, and that it has a second interface.
 fn report_subnet(city: &FakeCity, prefix: u8) {
     let interface = |(text, prefix): (&str, u8)| {
         let address = text.parse().expect("an address");

@@ -20,7 +20,8 @@ const USERS: [&str; 8] =
 
 struct Row {
     line: String,
-    /// Whether each caller is permitted: [`USERS`], an anonymous caller, then the first four users from another city.
+    /// Whether each caller is permitted, in this order: each of [`USERS`], an anonymous caller, and the first
+    /// four of those users calling from another city.
     may: Vec<bool>,
     question: Option<Question>,
     stays: bool,
@@ -94,7 +95,7 @@ impl Row {
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
             wrong.extend(self.wrong(user.unwrap_or("anybody"), *may, self.by(city, user)).await);
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
-            // A denial is an entry of the audit log, and changes nothing else.
+            // A denied request may add an audit entry, but must change nothing else.
             let entries = city.cluster.audit.lock().expect("no panic").split_off(audited);
             let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, Command::RecordAttempt(_)));
             assert!(

@@ -109,7 +109,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     );
 }
 
-/// A city of three in which each server has a share, and a project has a key.
+/// Creates an encrypted city of three servers, each with a share of the city's secret, in which one project has a key.
 pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
     let city = city.rise();
@@ -125,7 +125,7 @@ pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
     (city, nodes)
 }
 
-/// Marks the node as having been locked for some time.
+/// Marks the node as having lacked the city's secret for some time.
 fn lock(standing: &mut Standing, share_fault: Option<&str>) {
     let service = |name: &str| ServiceHealth { name: name.into(), ..ServiceHealth::default() };
     standing.keys = KeyStanding { is_locked: true, share_fault: share_fault.map(Into::into) };

@@ -42,7 +42,7 @@ impl Revocation {
         };
     }
 
-    /// The connections that the user could open again afterwards.
+    /// The kinds of connection that must survive this revocation, because the user is still allowed to open them.
     fn spares(self) -> &'static [&'static str] {
         match self {
             Self::Token | Self::User => &[],

@@ -228,7 +228,8 @@ async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
     city.cluster.set_quorum(false);
     assert_eq!(browser.log_out(&start(&before)).send().await.status, StatusCode::ACCEPTED);
 
-    // The first API's task keeps running here, and must not be the one that removes the file.
+    // Rename the directory of pending logouts. The first API's retry task is still running, and must not
+    // remove the file in place of the restarted API.
     std::fs::rename(&before, &after).unwrap();
     let restarted = start(&after);
     assert!(!browser.is_logged_in(&restarted).await && other.is_logged_in(&restarted).await);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{ask::Reply, city::FakeCity};
 
-/// The owner and the limits of the token for each column of the table.
+/// The owner and the limits of the token for each column of `TABLE`, the table of expected outcomes.
 fn columns() -> Vec<(&'static str, Value)> {
     vec![
         ("admin", json!({})),

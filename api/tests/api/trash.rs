@@ -1,4 +1,4 @@
-//! The trash: what a deletion does at each level, and what a refused restore says.
+//! Tests of the trash: deletion at each format level, and the errors of refused restores.
 
 use scp_model::Level;
 use serde_json::{Value, json};

@@ -21,7 +21,7 @@ const LOG: &str = "/v1/vms/web/console-log";
 const ERASE: &str = "/v1/projects/default/erase";
 const HOUR_MS: u64 = 3_600_000;
 
-/// The manager and the auditor approve for the project `default`, which has a VM.
+/// Creates a city whose project `default` has a VM and a two-person rule, with the users `manager` and `auditor` as approvers.
 async fn guarded() -> FakeCity {
     let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
@@ -29,7 +29,7 @@ async fn guarded() -> FakeCity {
     city
 }
 
-/// The number of the request that a refusal has opened.
+/// Extracts the number of the new approval request from an `approval_needed` error.
 #[track_caller]
 pub fn opened(reply: Reply) -> String {
     let problem = reply.problem("approval_needed");

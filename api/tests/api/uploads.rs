@@ -23,7 +23,7 @@ use crate::{
     wire::Served,
 };
 
-/// A proxy that closes each connection after `after` bytes from the client, and counts them in `sent`.
+/// A proxy that closes each connection after `after` bytes from the client, and adds the forwarded bytes to `sent`.
 async fn cutting_proxy(listener: TcpListener, to: std::net::SocketAddr, after: u64, sent: Arc<AtomicU64>) {
     while let Ok((mut client, _)) = listener.accept().await {
         let mut server = TcpStream::connect(to).await.expect("it listens");
@@ -61,7 +61,7 @@ async fn an_upload_that_is_cut_twice_arrives_intact_and_resends_less_than_a_tent
     assert!(sent.load(Ordering::Relaxed) < length + length / 10, "{sent:?} of {length}");
 }
 
-/// Sends the start of a file of nine bytes.
+/// Starts an image upload that announces nine bytes, but sends only `start`.
 async fn begin(city: &FakeCity, id: Uuid, start: &'static str) -> Reply {
     let request = city.by("member", Method::PUT, &format!("/v1/images/{id}?name=disk"));
     let request = request.header(v1::UPLOAD_ID, &id.to_string()).header("content-length", "9");

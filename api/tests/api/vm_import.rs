@@ -1,4 +1,4 @@
-//! The import of a VM: its dry run, its repeat, and the checksums of its files.
+//! Tests of VM imports: dry runs, repeated imports, and file checksums.
 
 use axum::http::Method;
 use data_encoding::{BASE64, HEXLOWER};

@@ -40,7 +40,7 @@ pub enum Exit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     pub exit: Exit,
-    /// The exit code of a remote command, which is passed on instead.
+    /// The exit code of a remote command. If set, `scpctl` exits with this code instead of its own.
     pub status: Option<u8>,
     /// What happened, in one sentence without a full stop.
     pub what: String,

@@ -4,8 +4,8 @@ use scp_client::{client::collect, v1};
 
 use crate::{Error, Exit, Host, Result};
 
-/// Finds the smallest flavor that is large enough, since only operators may create flavors. If there is none,
-/// the error's remedy starts with `ask`.
+/// Finds or creates a flavor with the wanted vCPUs and memory. Only operators may create flavors, so other users get
+/// the smallest existing one that is large enough. If there is none, the error's remedy starts with the text `ask`.
 pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -> Result<String> {
     let (client, v1::Resources { vcpus, memory_mib, .. }) = (host.client().await?, &wanted);
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;

@@ -21,8 +21,8 @@ pub struct Attempt {
     pub number: u32,
 }
 
-/// The environment that runs a workflow. The default methods are those of a host that runs the steps once,
-/// without a record.
+/// The environment that runs a workflow: an operation's runner, or `scpctl`. The default methods suit a host
+/// that runs the steps only once and stores no progress.
 #[async_trait]
 pub trait Host: Sync {
     async fn client(&self) -> Result<&Client>;
@@ -34,7 +34,8 @@ pub trait Host: Sync {
     fn wait_limit(&self) -> Duration;
     /// Extends the wait limit for work that is known to be slow.
     fn extend_wait(&self, seconds: u64);
-    /// Reboots a server once, however many attempts call this, and waits until it is back. Publishes the operation.
+    /// Reboots a server once, however many attempts call this, and waits until it is back. The reboot is the
+    /// operation's point of no return.
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;
     /// Runs a job with `file` as its input. For a job with output, `file` is the path that `scpctl` writes
     /// to; an operation's runner ignores it.
@@ -44,7 +45,7 @@ pub trait Host: Sync {
         None
     }
 
-    /// The value that an earlier attempt has saved.
+    /// Returns the checkpoint that an earlier attempt of the operation saved under this name.
     fn checkpoint(&self, _name: &str) -> Option<String> {
         None
     }

@@ -9,7 +9,7 @@
 //!
 //! # Rules for steps
 //! - A new attempt starts at the first step, so each step skips what exists. What the state does not show needs a checkpoint.
-//! - A workflow has no undo of its own: the state deletes what it has created, until it is published.
+//! - A workflow has no undo of its own: the state deletes what it has created, until its point of no return.
 
 pub mod backup_files;
 pub mod dump;

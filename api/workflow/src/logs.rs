@@ -12,7 +12,7 @@ use crate::{Host, Result, text::clean};
 pub const POLL: Duration = Duration::from_secs(1);
 /// Maximum number of lines that one request returns.
 pub const LINES_MAX: u64 = 5_000;
-/// Overlap of each request with the previous one, because nodes write their lines late.
+/// How far each request's time range overlaps the previous one, so that lines which a node writes late are not missed.
 const OVERLAP_US: u64 = 10_000_000;
 /// How far back a request reaches. It stays below one minute, because requests for older lines are audited.
 /// The margin allows for this machine's clock skew.
@@ -42,7 +42,8 @@ impl<'a> Tail<'a> {
     }
 
     fn unseen(&mut self, mut lines: Vec<AppLogLine>, now_us: u64) -> Vec<AppLogLine> {
-        // Lines that the limit cut off must not be printed later, out of order.
+        // A response that reached the line limit omits older lines. Never request those again, or they would
+        // be printed out of order.
         let cut = lines.first().filter(|_| Some(lines.len() as u64) == self.query.lines).map(|it| it.time_us);
         let overlap = lines.last().map(|it| it.time_us.saturating_sub(OVERLAP_US));
         let since =
@@ -67,7 +68,7 @@ pub fn text(line: &AppLogLine) -> String {
     plain.split('\t').map(clean).collect::<Vec<_>>().join("\t")
 }
 
-/// Formats a line for remarks and errors, in which a tab would be escaped.
+/// Formats a log line for quoting in a message. Tabs become spaces, because messages show control characters as escapes.
 pub fn brief(line: &AppLogLine) -> String {
     format!("{} | {}", line.source, text(line).replace('\t', "    "))
 }

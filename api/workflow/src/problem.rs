@@ -139,7 +139,8 @@ impl From<ovf::Error> for Error {
     }
 }
 
-/// The form in which an operation stores its error. [`from_problem`] restores the texts and the exit code.
+/// Converts an error to the form in which an operation stores it. [`from_problem`] converts it back, with the
+/// same texts and exit code.
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         if let Some(original) = error.problem.clone().filter(|it| from_problem(Problem::clone(it)) == error) {

@@ -1,6 +1,6 @@
 //! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_package::push`] plans it.
 //!
-//! The release publishes the operation. Its rollout is the scheduler's work.
+//! Creating the release is the operation's point of no return. The scheduler then rolls it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,8 +150,8 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
         }
     };
     for route in &push.change.add_routes {
-        // Only warn if no certificate can be ordered. The city's CA signs one meanwhile, so the release still
-        // works.
+        // Only warn if a certificate cannot be ordered through ACME. The city's own CA provides one
+        // meanwhile, so the release still works.
         if let Ok(Route { host: name, .. }) = route.parse()
             && let Err(error) = provide_certificate(&name, app.project.as_ref(), None, host).await
         {
@@ -208,7 +208,8 @@ fn is_from_release_0_3(error: &Error) -> bool {
     error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
 }
 
-/// Fails if the caller may not add the host name of a route. The release reports every other problem.
+/// Fails if the caller lacks permission to use a route's host name. Other problems with the routes are
+/// reported later, when the release is created.
 pub async fn check_routes(owner: &Owner<'_>, routes: &[String], host: &dyn Host) -> Result<()> {
     for route in routes {
         let name = route.parse::<Route>().ok().map(|it| it.host);
@@ -238,13 +239,15 @@ pub async fn check_capacity(
     }
     let Some(query) = owner.capacity_query(missing.iter(), demand) else { return Ok(Default::default()) };
     match client.check_app_capacity(&query).await.map_err(Error::from) {
-        // Release 0.3 lacks the route. A wrong project is reported by the next request.
+        // Skip the check if the API route is missing, as in release 0.3. An unknown project gives the same
+        // error, but the next request reports that.
         Err(error) if matches!(error.exit, Exit::NotFound | Exit::Usage) => Ok(Default::default()),
         outcome => outcome,
     }
 }
 
-/// Prepares an existing database for a binding, and returns once it accepts the login and has the dump.
+/// Prepares an existing database for use by an application. Returns once the database accepts the
+/// application's login and the dump is imported.
 pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<AppBind> {
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
@@ -288,7 +291,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     warn_if_unplaceable::<Database>(&made.id, host).await
 }
 
-/// Creates the shares that do not exist, and grows the application's own to `size_mib`.
+/// Creates the shares that do not exist, and grows the application's own share to `size_mib`.
 pub async fn create_shares(
     owner: &Owner<'_>,
     names: BTreeSet<String>,

@@ -17,8 +17,8 @@ use crate::{
     wait::{SLOW_WORK_S, drain, until},
 };
 
-/// Maximum already stale replicas that the checkpoint records. The restart waits for any beyond this number
-/// to resync, although they were stale before it.
+/// Maximum number of replicas that the checkpoint lists as stale before the restart. The restart does not
+/// wait for listed replicas to resync, but does wait for any that exceed this limit.
 const STALE_MAX: usize = 1000;
 
 /// Drains a node, reboots its server, and returns it to service.
@@ -81,7 +81,7 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     Ok(())
 }
 
-/// The note that systemd has accepted the reboot request.
+/// The progress message shown once systemd has accepted the reboot request.
 pub fn ordered_note(name: &str) -> String {
     format!("{name} restarts.")
 }
@@ -118,7 +118,7 @@ pub async fn vacate(
         Ok(if needed.is_empty() { Ok(()) } else { Err(format!("needed for {}", needed.join(", "))) })
     })
     .await?;
-    // Check again, because minutes may have passed.
+    // Check again that the restart is safe, because the drain and the waits may have taken minutes.
     may_restart(client, server).await.map(drop)
 }
 

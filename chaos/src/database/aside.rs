@@ -1,4 +1,4 @@
-//! Restores diverged transactions, which only a former primary had, to look for a row in them.
+//! Searches for a row in the diverged transactions: those that only the old primary had at a failover.
 
 use anyhow::{Context, Result};
 use scp_client::v1::{self, Resource};

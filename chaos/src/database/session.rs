@@ -14,7 +14,7 @@ use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
 
 use super::{Engine, NAME};
 
-/// Connection timeout, longer than the proxy holds a new client.
+/// Connection timeout. It is longer than the database proxy makes a new connection wait for a primary.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(12);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 64 << 10;

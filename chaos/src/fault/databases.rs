@@ -19,12 +19,14 @@ use crate::{
 /// The directory in which a node mounts the disk of each database member.
 pub const DATABASES: &str = "/run/scp/databases";
 
-/// Cuts the primary's power while one replica lags. That replica would win a tie, and must not take over.
+/// Cuts the primary's power while one replica lags, and checks that the other replica takes over. The lagging
+/// replica is the one that the failover would prefer if both had the same data.
 pub fn lose_primary_with_lag(city: &mut Testbed, primary: &str, lag: Duration) -> Result<String> {
     let replicas = city.members.iter().filter(|(name, _)| *name != primary);
     let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
     while_lagging(city, &behind, lag, |city| {
-        // The workload's writer may be connected through the lagging node, and then commits nothing meanwhile.
+        // Commit a row directly, so that the lagging replica really lacks one. The workload's writer commits
+        // nothing if it is connected through the lagging node.
         database::commit_through(city, primary)?;
         city.power_off(primary)
     })?;
@@ -62,7 +64,7 @@ pub fn fill_all(city: &Testbed, name: &str) -> Result<()> {
 pub fn empty_all(city: &Testbed, name: &str) -> Result<()> {
     for filler in disks(city, name)? {
         match fs::remove_file(&filler) {
-            // A member that was replaced meanwhile has a new disk.
+            // Ignore a missing file: a database member that was replaced meanwhile has a new disk.
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).with_context(|| format!("{} cannot be removed", filler.display()));
             }
@@ -72,13 +74,13 @@ pub fn empty_all(city: &Testbed, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether `dir` is a mount point. If not, a filler file would fill the machine's own disk.
+/// Whether `dir` is a mount point. If it is not, filling it would fill the test machine's own disk.
 fn is_mounted(dir: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     device(dir).is_some() && device(dir) != dir.parent().and_then(device)
 }
 
-/// Paths of the filler files, one for each member.
+/// Paths of the files that use up the free disk space, one for each database member on the server.
 fn disks(city: &Testbed, name: &str) -> Result<Vec<PathBuf>> {
     let databases = city.server(name)?.path(DATABASES)?;
     let entries = fs::read_dir(&databases).context("the server has no databases")?;

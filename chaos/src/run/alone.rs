@@ -1,4 +1,4 @@
-//! Checks a row that only a partitioned primary has: the row is neither acknowledged nor discarded.
+//! Checks that a row written to a partitioned primary is not acknowledged, but stays recoverable.
 
 use std::time::Duration;
 
@@ -37,8 +37,9 @@ impl Run {
         }
     }
 
-    /// Reports the row if it is neither in the database nor in the diverged transactions. MariaDB is not
-    /// checked: it writes only a few unconfirmed transactions, and this row may not be among them.
+    /// Returns a violation if the row written to the partitioned primary is neither in the database nor in
+    /// the old primary's saved diverged transactions. MariaDB is not checked: it writes only a few
+    /// unconfirmed transactions, and this row may not be among them.
     pub(super) fn lost_alone(&self, database: &Database) -> Option<String> {
         if database.engine == Engine::Mysql {
             return None;

@@ -23,7 +23,8 @@ impl Run {
         of_volume.or_else(of_database).map(|error| error.to_string())
     }
 
-    /// An upgraded city warns of a MariaDB that release 0.2 created, until its owner runs the statement that the warning ends with.
+    /// Runs the SQL statement that a status warning recommends. After an upgrade, the city warns about each
+    /// MariaDB database created by release 0.2 until its owner has done so.
     pub(super) fn follow_advice(&self, warning: &str) {
         let statement = warning.find("ALTER DATABASE").map(|start| &warning[start..]);
         if let Some((database, statement)) = self.database.as_ref().zip(statement)
@@ -33,7 +34,7 @@ impl Run {
         }
     }
 
-    /// Waits until rows and records are acknowledged again, and the city is healthy.
+    /// Waits until database writes and the test guest's disk writes are acknowledged again, and the city is healthy.
     pub(super) fn settle_with_data(&mut self, load: &Workload, after: &str) -> Option<Micros> {
         // Wait for two rows: the first may have been in flight before the fault.
         let rows = load.rows().len() + 2;
@@ -58,14 +59,16 @@ impl Run {
     pub(super) fn judge_records(&mut self) -> Result<()> {
         let Some(records) = &self.records else { return Ok(()) };
         self.talk(&format!("each copy is compared with {} records", records.count()));
-        // On a busy machine a head may reconnect at any time, which cuts readers off.
+        // Retry reading the replicas. On a busy machine the volume's head may reconnect at any time, which
+        // disconnects other readers.
         let read = || volume::verdict(&self.city, records);
         let wrong = wait_until(SOON, || read().map_err(|_| pause(LOOK_EVERY)).ok());
         self.violations.extend(wrong.map_or_else(read, Ok)?);
         Ok(())
     }
 
-    /// Clients that connect for each transaction, as web applications do, see no error while the primary is handed over.
+    /// Checks that the database switchover during a drain causes no errors for clients that connect for each
+    /// transaction, as web applications do.
     pub(super) fn visit_during_drain(&mut self, step: &Step, drained: &[String]) {
         if step.fault == Fault::Drain
             && let Err(error) = self.visit(drained)

@@ -9,9 +9,10 @@ use scp_servers::{pause, wait_until};
 use super::{LOOK_EVERY, Run};
 use crate::{city::SOON, copies, database, fault::databases, scenario::Damage};
 
-/// Age of the restored backup. A copy from a member's last second is not recognized as outdated.
+/// Age of the backup from which the database member is restored. The platform would not detect a copy less
+/// than a second old as outdated.
 const BACKUP_AGE: Duration = Duration::from_secs(5);
-/// The standby's lag, too short for it to count as lost.
+/// How long the other standby is made to lag. It is short enough that the standby is not declared lost.
 const LAG: Duration = Duration::from_millis(1500);
 /// How long the primary stays off: several times the duration of a failover.
 const WITHOUT_PRIMARY: Duration = Duration::from_secs(20);

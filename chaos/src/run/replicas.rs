@@ -14,9 +14,10 @@ use crate::{
     workload::Workload,
 };
 
-/// Time limit for converting the released version's replicas, one at a time, after the upgrade.
+/// Time limit for converting the previous release's qcow2 replicas to the current format after an upgrade.
+/// They are converted one at a time.
 const CONVERTED_WITHIN: Duration = Duration::from_secs(120);
-/// Number of records acknowledged between the backup and the damage.
+/// Number of records that the test guest writes between the server's backup and the damage to its replica.
 const RECORDS_AT_RISK: usize = 50;
 
 impl Run {
@@ -75,7 +76,8 @@ impl Run {
         Ok(note)
     }
 
-    /// Damages the replica while its server is off. Once it is in sync again, the other replica's server is lost.
+    /// Damages the volume replica on server `name` while that server is off. After the replica has resynced,
+    /// powers off the other replica's server, so that only the repaired replica is left.
     fn damage_replica(&mut self, step: &Step, damage: Damage, name: &str) -> Result<String> {
         let converted = wait_until(CONVERTED_WITHIN, || {
             pause(LOOK_EVERY);
@@ -139,11 +141,13 @@ impl Run {
         }
     }
 
-    /// The guest must not run on the damaged replica, and `status` must say why. Then the other server returns.
+    /// Checks that the guest does not run while only the damaged replica is available, and that `status` says
+    /// why. Then starts the server with the intact replica again.
     fn expect_waiting(&mut self, name: &str, other: &str, damage: Damage) -> Result<()> {
         pause(Duration::from_secs(1));
         let before = self.records()?.count();
-        // A server with a restored Raft log takes no part until both others are up, so there is no quorum to warn.
+        // Expect no warning if the whole data directory was restored. A server with an outdated Raft log does
+        // not participate until both other servers are up, so the city has no quorum.
         if damage != Damage::Restore {
             let warning = wait_until(SOON, || {
                 pause(LOOK_EVERY);

@@ -135,7 +135,7 @@ pub enum Target {
     Standby,
     /// The primary's node and the leader together; if they are one server, that server and another.
     PrimaryAndLeader,
-    /// The clients' host, as the `peers` of a cut.
+    /// The host that runs the test clients. Used as a step's `peers`, to cut a server off from the clients.
     Clients,
     /// All nodes, one after the other.
     Each,

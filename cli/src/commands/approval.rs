@@ -74,7 +74,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
         Command::Rule { project, approvers, off } => {
-            // A user who passes `--project` does not mean the city's rule.
+            // Accept the global `--project` too. Without any project, the command applies to the city-wide rule.
             let project = project.as_deref().or(app.global.project.as_deref());
             let rule = match *off || !approvers.is_empty() {
                 true => {

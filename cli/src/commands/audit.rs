@@ -287,7 +287,7 @@ fn checked(checks: &[v1::AuditCheck]) -> String {
     )
 }
 
-/// Builds the error for the first entry that differs from what was applied.
+/// Builds the error for a failed audit log check, which names the first entry that differs from the command that was applied.
 fn fault(check: &v1::AuditCheck) -> CliError {
     let node = &check.node.name;
     let Some(first) = check.changed.first() else {

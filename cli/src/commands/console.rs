@@ -185,7 +185,7 @@ struct Keys {
     /// Whether Enter was the last key, after which `~` may start an escape sequence, as in ssh. Many
     /// keyboards have no key for Ctrl-].
     at_start: bool,
-    /// A `~` that is not sent yet.
+    /// Whether a typed `~` is held back until the next key shows if it starts an escape sequence.
     held: bool,
 }
 
@@ -258,7 +258,7 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
         tokio::time::sleep(FOLLOW).await;
         let now = match client.console_log(&id, &query).await.map_err(CliError::from) {
             Ok(now) => now,
-            // The VM's node may just have been lost; the log continues wherever the VM does.
+            // Keep polling: the VM's node may have failed, and the log continues once the VM restarts elsewhere.
             Err(error) if error.exit == Exit::Unavailable => {
                 app.out.detail(error.what);
                 continue;
@@ -290,10 +290,10 @@ impl Shown {
     }
 }
 
-/// The part of `now`, the tail of a growing log, that follows `seen`, an earlier tail: whatever remains after
-/// the longest suffix of `seen` that `now` starts with. If there is a gap between them, all of `now`.
+/// Returns the new bytes of a growing log. `seen` and `now` are the previous and the current tail of the log. Skips the
+/// longest prefix of `now` that is a suffix of `seen`; if they do not overlap, returns all of `now`.
 fn unseen<'a>(seen: &[u8], now: &'a [u8]) -> &'a [u8] {
-    // Knuth, Morris and Pratt: `border[i]` is the longest proper border of `now[..=i]`.
+    // Knuth-Morris-Pratt: `border[i]` is the length of the longest proper prefix of `now[..=i]` that is also its suffix.
     let mut border = vec![0usize; now.len()];
     for at in 1..now.len() {
         let mut length = border[at - 1];

@@ -178,7 +178,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     }
 }
 
-/// The error when one of several VMs could not be created. The earlier ones exist, and are shown.
+/// Builds the error for a failure partway through creating several VMs, and prints the VMs that were already created.
 fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) -> CliError {
     if made.is_empty() {
         return error;

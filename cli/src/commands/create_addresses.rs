@@ -1,4 +1,4 @@
-//! `scpctl vm create --address`: gives each address to the new port in whose network it lies.
+//! `scpctl vm create --address`: assigns each address to the VM's port in the matching network.
 
 use std::net::IpAddr;
 
@@ -27,7 +27,8 @@ pub(super) async fn assign(ports: &mut Vec<VmPort>, addresses: &[IpAddr], app: &
         let name = port.network.clone().unwrap_or_else(|| "default".into());
         let network =
             app.client().await?.get_resource::<Network>(&name, app.within(&name).as_deref()).await?;
-        // One address for each range: a network that is named twice gets the next one at its second port.
+        // Give this port at most one requested address from each of its network's ranges. Further addresses
+        // are left for the VM's other ports in the same network.
         for range in network.spec.ranges.iter().filter_map(|text| text.parse::<IpRange>().ok()) {
             if let Some(place) = left.iter().position(|address| range.contains(*address)) {
                 port.addresses.push(left.remove(place).to_string());

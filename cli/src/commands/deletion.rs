@@ -24,12 +24,12 @@ pub struct Target<'a> {
     pub id: &'a str,
     pub name: &'a str,
     pub project: &'a v1::Reference,
-    /// False for a VM whose disk is not a volume.
+    /// Whether the object has data that the trash can retain. False for a VM whose disk is not a volume.
     pub has_lasting_data: bool,
     pub is_protected: bool,
 }
 
-/// A kind of thing that holds data.
+/// Describes a kind of object that holds data, such as a VM, volume or database, for the deletion commands.
 pub struct Noun {
     /// The collection's path in the API.
     pub collection: &'static str,
@@ -41,7 +41,7 @@ pub struct Noun {
 
 /// A deletion that was confirmed.
 pub struct Deletion {
-    /// `None` if the deletion is final.
+    /// How long the object stays in the trash; `None` if the deletion is final.
     pub retention_s: Option<u64>,
     /// The request has to state explicitly that it skips the trash.
     pub skips_trash: bool,
@@ -81,7 +81,8 @@ pub async fn confirm(
     let mut deletions = Vec::new();
     for target in targets {
         if target.is_protected {
-            // Fail now. The city would refuse too, but only after the prompt and the earlier deletions.
+            // Fail early. The server would refuse this object too, but only after the user has confirmed and
+            // the preceding objects are deleted.
             return Err(refusal(noun, target));
         }
         let settings = settings(app, &target.project.id).await?;

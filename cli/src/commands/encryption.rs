@@ -22,7 +22,7 @@ use crate::{
 
 /// Number of hex digits of its public key that identify a recovery code.
 const ID_DIGITS: usize = 8;
-/// How long to wait for the format level. A new city raises it within its first second.
+/// How long to wait for the city to reach the data format level that supports encryption. A new city reaches it within a second.
 const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of quick polls. Distributing the city's secret takes a fraction of a second, and no event announces
@@ -80,7 +80,7 @@ fn id(key: &str) -> &str {
     key.get(..ID_DIGITS).unwrap_or(key)
 }
 
-/// An answer with the recovery code that is shown beside it.
+/// An API response, together with the recovery code to print with it.
 #[derive(serde::Serialize)]
 pub struct WithCode<T> {
     #[serde(flatten)]
@@ -172,7 +172,7 @@ async fn enable(app: &App) -> Result<()> {
     set_code(app, current.pending_recovery_key).await
 }
 
-/// Prints what a replaced code still opens, and which backups have stopped.
+/// Prints which data the previous recovery code can still decrypt, and which backups have stopped.
 async fn report_old_keys(app: &App) -> Result<()> {
     let client = app.client().await?;
     let can_rotate = client.status().await?.level >= scp_model::Level::FOURTH.0;
@@ -249,8 +249,8 @@ pub fn state(state: v1::EncryptionState) -> String {
     .into()
 }
 
-/// Formats the encryption state for `volume show`. A volume encrypts what is written to it, but not the image
-/// under it.
+/// Formats the encryption state for `volume show`. Only data written to the volume is encrypted, not its base
+/// image.
 pub fn state_over(own: v1::EncryptionState, image: Option<&v1::Reference>) -> String {
     match image.filter(|_| own == v1::EncryptionState::Encrypted) {
         Some(image) => format!("only new writes; the data from image {} is not", image.name),

@@ -57,12 +57,12 @@ pub async fn erase(app: &App, args: &Erase) -> Result<()> {
     certify(app, &id, &path).await
 }
 
-/// Starts the erasure, or finds the one that has removed the project.
+/// Starts erasing the project. If the project is already erased, returns the record of that erasure.
 async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
     let project = match client.get_project(&args.name).await.map_err(CliError::from) {
         Err(error) if error.exit == Exit::NotFound => {
             let query = v1::ServiceBackupsQuery { project: Some(args.name.clone()), ..Default::default() };
-            // Check for remaining backups. This query finds a deleted project only if it has some.
+            // The project does not exist, but its backups may. For a deleted project, this query succeeds only if backups remain.
             let error = match client.service_backups(&query).await {
                 Ok(_) => error
                     .because("it is deleted, but still has backups")

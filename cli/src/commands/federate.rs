@@ -198,7 +198,7 @@ async fn accept(app: &App, file: &Path, controller: Option<&str>, yes: bool) -> 
     app.out.data(&kept, show)
 }
 
-/// The other city, and its key, as the text names them. The city's servers check both.
+/// Reads the partner city's name and key from a treaty document. They are not verified here; the servers do that.
 fn other_party(document: &str, own: &str) -> Option<(String, String)> {
     let table: toml::Table = document.parse().ok()?;
     let party = |role: &str| {

@@ -173,7 +173,7 @@ fn show(hardware: &v1::Hardware) -> String {
     fields(all_rows(hardware))
 }
 
-/// The rows of `vm show`: those that differ from a cloud image's hardware.
+/// The hardware rows of `vm show`. Only settings that differ from the defaults for cloud images are listed.
 pub fn rows(hardware: &v1::Hardware) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let pairs = all_rows(hardware).into_iter().zip(all_rows(&v1::Hardware::default()));
     pairs.filter(|(row, default)| row != default).map(|(row, _)| row)

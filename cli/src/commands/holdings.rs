@@ -211,7 +211,8 @@ fn country(it: &v1::Holding) -> &str {
     if it.country == v1::COUNTRY_UNKNOWN { "(unknown)" } else { &it.country }
 }
 
-/// Formats a note such as `7: personal, transferred to the city manchester`.
+/// Describes a copy of data outside the city by its number, data class and location, as in
+/// `7: personal, transferred to the city manchester`.
 fn note(copy: &v1::OutsideCopy) -> String {
     let class = copy.data_class.as_ref().map(|class| format!("{class}, ")).unwrap_or_default();
     let erased = copy.erasure_confirmed_by.as_ref().map(|by| format!("; erasure confirmed by {by}"));

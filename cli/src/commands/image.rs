@@ -122,7 +122,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let client = app.client().await?;
             let image =
                 match client.get_image(name, app.within(name).as_deref()).await.map_err(CliError::from) {
-                    // The image may be a public one of another project.
+                    // Retry without a project, because the name may refer to another project's public image.
                     Err(error) if error.exit == Exit::NotFound => client.get_image(name, None).await?,
                     other => other?,
                 };
@@ -210,8 +210,8 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     upload(app, &parts, given, about).await
 }
 
-/// Checks that a file named `.vhd` has its footer. Only the name distinguishes a truncated fixed VHD from a
-/// raw disk.
+/// Checks that a file named `.vhd` ends with a VHD footer. Without this check, a truncated fixed-size VHD
+/// would be accepted as a raw disk.
 fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
     if !given.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("vhd")) {
         return Ok(());
@@ -254,7 +254,7 @@ pub(super) async fn send(
             if bar.position() < length {
                 continue;
             }
-            // A node of release 0.2 has no such route.
+            // This request may fail, because release 0.2 has no API route for a conversion's progress.
             let answer = client.image_conversion(id, about.project.as_deref()).await;
             let Some(percent) = answer.ok().and_then(|it| it.percent) else { continue };
             bar.set_message(format!("converting: {percent} %"));
@@ -352,8 +352,8 @@ pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     }
 }
 
-/// Fails if the file is still changing. This catches writers that cannot be seen: on another machine, of
-/// another user, or reopening the file for each block.
+/// Fails if the file is still changing. This detects writers that the check for open files misses: those on
+/// another machine, those of another user, and those that reopen the file for each block.
 async fn is_at_rest(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     match writer::changes(file, meta).await.map_err(|error| CliError::file(file, &error))? {
         false => Ok(()),

@@ -134,7 +134,7 @@ impl Server {
         })
     }
 
-    /// The running `scpd` of a server that is in no city yet, with the options that are given.
+    /// Returns a client for this server's `scpd`, which must run with the given options and must not be in a city yet.
     async fn ready(&self, app: &App) -> Result<Local> {
         let (local, status) = self.running(app).await?;
         not_in_a_city(&status)?;
@@ -148,7 +148,7 @@ impl Server {
         Ok((local, status))
     }
 
-    /// Prints the server's address, if it runs with the given options.
+    /// Checks that `scpd` runs with the given command-line options, and prints the server's address.
     pub fn confirm_address(&self, app: &App, status: &LocalStatus) -> Result<()> {
         self.daemon(app)?.is_followed_by(status)?;
         daemon::say_address(app.out, status);
@@ -233,8 +233,8 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     app.out.data(&shown, |it| show(&begun.city, it.recovery_code.as_deref()))?;
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
-    // Enable encryption with the code. For a code that the user gave, this matters only if the backup
-    // predates encryption.
+    // Enable encryption with the recovery code. If the user supplied the code, the restored city is already
+    // encrypted, unless the backup was made before encryption was enabled.
     if let Some(code) = given.or(shown_code) {
         encryption::enable_here(app, &code).await;
     }
@@ -278,7 +278,7 @@ pub fn not_in_a_city(status: &LocalStatus) -> Result<()> {
     .remedy("see how it is: scpctl status; to take it out: scpctl leave"))
 }
 
-/// The context of root on this server: its own socket, and a token for `--node`.
+/// Saves a context for the root user on this server, with the local socket and an access token for commands that use `--node`.
 async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) {
     let mut context = Context {
         nodes: vec![made.api_address.clone()],

@@ -40,11 +40,11 @@ pub struct Args {
 }
 
 const POLL: Duration = Duration::from_millis(200);
-/// Timeout of a response, which takes a round trip to the leader on a link that is busy with the images that
-/// a new node fetches.
+/// Timeout of a request to the new node. It allows for a round trip to the leader while the node's image
+/// downloads saturate the link.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a Raft role. A node that has all the state but is not known to the group by then
-/// follows the log as a subscriber.
+/// How long to wait for the new node to become a Raft voter or learner. After that, a node that has the full
+/// state counts as a subscriber, which receives the log without being a Raft member.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
@@ -64,11 +64,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     spinner.finish_and_clear();
     let mut joined = match joined {
         Ok(joined) => joined,
-        // If the server is already in a city, and not through this token, report that as the obstacle.
+        // If the server is already in a city, report that instead of the join error.
         Err(error) => return init::not_in_a_city(&status).and(Err(error)),
     };
     if joined.node_name.is_empty() {
-        // The node has not applied its own admission yet, so show its id instead of its name.
+        // The node does not know its name until it has applied the Raft entry that admits it, so show its id.
         joined.node_name = joined.node.clone();
     }
     for warning in &joined.warnings {
@@ -92,8 +92,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Turns the argument into a mesh address. From a link to a node's console only the host is used, because
-/// servers connect at another port.
+/// Converts the argument to a mesh address. If it is the URL of a node's web console, only the host is used,
+/// because the mesh has another port.
 pub fn mesh_address(text: &str) -> String {
     let found = address::read(text);
     let port = found.port.filter(|_| !found.is_link);
@@ -119,7 +119,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
                 }
             }
             Ok(_) => {}
-            // A retry would get the same response.
+            // Fail immediately on an unreadable response, because a retry would get the same one.
             Err(error @ ClientError::BadAnswer { .. }) => {
                 spinner.finish_and_clear();
                 let mut error = CliError::from(error);

@@ -31,7 +31,7 @@ pub async fn approval(app: &App, client: &Client, switch: Option<Switch>) -> Res
     };
     let tokens = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
     let mut waiting = match tokens.map_err(CliError::from) {
-        // An auditor sees the setting, and no tokens.
+        // Auditors may read the approval setting but not the join tokens, so show no tokens.
         Err(error) if error.exit == Exit::Denied => Vec::new(),
         other => other?,
     };

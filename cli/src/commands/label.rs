@@ -33,7 +33,7 @@ impl Filter {
 
 /// Parses a label such as `team=water`. One without a value is to be removed.
 pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String> {
-    // kubectl removes a label with `team-`.
+    // Also accept kubectl's syntax for removing a label, `team-`.
     let pair = text.split_once('=').or_else(|| Some((text.strip_suffix('-')?, "")));
     let (key, value) = pair.ok_or("is a name and a value, such as team=water")?;
     Name::new(key).map_err(|error| error.to_string())?;

@@ -68,7 +68,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut store = app.store()?;
     let wanted = app.global.context.as_deref().or(store.contexts.current.as_deref()).map(str::to_owned);
     let known = wanted.as_ref().and_then(|name| store.contexts.contexts.get(name)).cloned();
-    // A new address with a new CA is a new city, not the current one.
+    // With both `--node` and `--ca` but no `--context`, the user is logging in to another city, so do not
+    // reuse the current context.
     let fresh = app.global.context.is_none() && app.global.node.is_some() && args.ca.is_some();
     let mut context = if fresh { Context::default() } else { known.unwrap_or_default() };
     if let Some(path) = &args.ca {
@@ -100,7 +101,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         (None, true) => city.clone(),
         (None, false) => wanted.unwrap_or_else(|| city.clone()),
     };
-    // From here on the context is the user's, not that of root on a server.
+    // Remove the local socket from the context, so that later commands run as the logged-in user instead of
+    // the server's root user.
     context.socket = None;
     context.user = Some(user.clone());
     context.token = Some(token.token);
@@ -188,7 +190,7 @@ async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Resul
     })
 }
 
-/// The certificate in a file, or given in place of that file.
+/// Reads a CA certificate. The argument is either a file's path or the certificate itself.
 pub fn authority(path: &Path) -> Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     let given = path.to_string_lossy();

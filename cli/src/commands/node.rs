@@ -167,12 +167,12 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
                 app.out.talk(consequences.trim_end());
             }
             let question = format!("Drain {name}?");
-            // Ask only on a terminal, so that scripts from before this question keep working.
+            // Prompt only on a terminal, so that existing scripts that pass no `--yes` keep working.
             if (preview.vms > 0 || is_blocked(&preview)) && terminal::is_there() {
                 terminal::confirm(&question, yes)?;
             }
         }
-        // A server of an older release has no preview.
+        // Continue without the drain preview, which servers of older releases do not support.
         Err(error) if error.code() == "method_not_allowed" => {}
         Err(error) => return Err(error.into()),
     }

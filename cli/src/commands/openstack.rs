@@ -22,7 +22,7 @@ use crate::{
     quantity,
 };
 
-/// How long to wait for the certificate, which a new server requests every five seconds.
+/// How long to wait for a new server to get its TLS certificate. The server requests one every five seconds.
 const CERTIFICATE_WAIT_S: u32 = 30;
 
 /// Use the city with OpenStack's clients: openstack, Terraform, Ansible
@@ -128,7 +128,7 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// The node that this command uses, or on a server the first of the city.
+/// The address of a node: from `--node`, or else from the saved context, or else the first node that the city lists.
 async fn node(app: &App) -> Result<String> {
     let store = app.store()?;
     let of_context = store.find(app.global.context.as_deref())?.and_then(|(_, it)| it.nodes.first().cloned());
@@ -154,7 +154,7 @@ async fn project(app: &App) -> Result<String> {
     })
 }
 
-/// Returns the absolute path.
+/// Writes the CA certificate to a file, and returns the file's absolute path.
 fn save(path: &Path, certificate: &[u8]) -> Result<String> {
     let write = || {
         let path = std::path::absolute(path)?;
@@ -164,8 +164,8 @@ fn save(path: &Path, certificate: &[u8]) -> Result<String> {
     write().map_err(|error| CliError::file(path, &error))
 }
 
-/// Makes a redirected standard output private. The shell creates the file with the user's umask, which
-/// usually lets others read the secret.
+/// If standard output is redirected to a file, makes that file readable only by its owner. The output
+/// contains a secret, and the usual umask lets other users read it.
 fn protect_stdout() {
     let Ok(file) = std::io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
     if file.metadata().is_ok_and(|metadata| metadata.is_file()) {

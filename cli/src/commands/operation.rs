@@ -131,9 +131,11 @@ pub(crate) async fn follow<T>(
     })
 }
 
-/// Follows an operation although the city may be unavailable for a whole wait, as when one of two servers restarts.
+/// Follows an operation, and tolerates outages of the city as long as the wait limit. Such an outage occurs
+/// when one of two servers restarts.
 pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> Result<Operation> {
-    // A client gives up after four deadlines, so use a quarter of the wait limit.
+    // The API client stops waiting after an outage of four times its deadline, so set the deadline to a
+    // quarter of the wait limit.
     let deadline = app.deadline().max(app.wait_limit() / 4);
     follow(app, async |client| client.clone().with_deadline(deadline).wait_for_operation(operation).await)
         .await

@@ -69,7 +69,7 @@ pub enum Mail {
     Queue,
 }
 
-/// A CA's file, as PEM. An empty path removes the setting.
+/// Reads a CA certificate file as PEM. An empty path means that the configured CA is to be removed.
 pub(crate) fn pem(path: &str) -> Result<String> {
     if path.is_empty() { Ok(String::new()) } else { files::certificates(Path::new(path), PEM_BYTES_MAX) }
 }
@@ -142,7 +142,7 @@ async fn test(url: Option<String>, app: &App) -> Result<()> {
 
 pub async fn mail(command: &Mail, app: &App) -> Result<()> {
     let queue = match command {
-        // Each server reports its own queue, which needs no quorum.
+        // Use a stale read: each server reports its own mail queue, so no quorum is needed.
         Mail::Queue => app.slow_client().await?.with_consistency(Consistency::Stale).mail_queue().await?,
     };
     app.out.data(&queue, |queue| {

@@ -1,4 +1,4 @@
-//! `scpctl processing`: the city's controller, and the record of processing activities.
+//! `scpctl processing`: the city's GDPR data controller, and the record of processing activities.
 
 use std::path::PathBuf;
 
@@ -78,7 +78,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);
 
-/// The fields of an activity that both formats show.
+/// The fields of a GDPR processing activity that both output formats show.
 const FIELDS: [Field; 13] = [
     ("Project", |it| it.project.name.clone()),
     ("Department", |it| it.department.clone()),

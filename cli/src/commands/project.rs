@@ -156,7 +156,7 @@ impl Limits {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    // An import's `--dry-run` needs no city.
+    // Handle an import before connecting, because its `--dry-run` works offline.
     if let Command::Import(args) = command {
         return exit::import::run(args, app).await;
     }

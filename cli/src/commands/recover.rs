@@ -57,7 +57,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     for node in lost {
         match client.remove_node(&node.node, true).await {
             Ok(_) => app.out.talk(format!("{} is no longer a member.", node.node_name)),
-            // The city also works if this removal fails.
+            // Only warn, because the recovered city works even while the lost node is still a member.
             Err(error) => app.out.talk(format!(
                 "{0} is still a member: {error}. Then: scpctl node remove {0} --force",
                 node.node_name
@@ -71,8 +71,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Returns advice about the city's secret. In a small city, its shares are not redistributed while a lost
-/// server is still a member.
+/// Returns advice about the city's encryption secret after a recovery. In a small city, the shares of the
+/// secret are not redistributed while a lost server is still a member.
 fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static str> {
     let servers = &encryption.servers;
     let shares_left = servers.iter().filter(|server| server.holds_share && server.unlocked.is_some()).count();

@@ -50,7 +50,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     } else {
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
     }
-    // Warn only without a drain, because a drain hands the node's vote to another node.
+    // Warn about losing the quorum only if the node is not drained, because a drain makes another node a Raft voter in its place.
     if !drains && is_needed_to_agree(&nodes, &server.id) {
         app.out.talk(format!("Nothing in the city can be changed until {name} is back."));
     }
@@ -64,8 +64,8 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_here {
         app.out.talk(format!("{name} is this server. When it is back: scpctl operation wait {id}"));
     }
-    // On the server itself, return once the reboot is requested, so that the command succeeds before the
-    // reboot kills it.
+    // If `scpctl` runs on the server being restarted, return as soon as the reboot is requested, before the
+    // reboot kills this process.
     let ordered = async {
         while !client.get_operation(&id).await.is_ok_and(|it| it.report.notes.contains(&note)) {
             sleep(LOOK / 10).await;
@@ -89,7 +89,7 @@ pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Resu
     let ordered = Instant::now();
     match client.restart_node(&server.id, restart.leave_vms).await.map_err(CliError::from) {
         Ok(_) => app.out.talk(ordered_note(name)),
-        // A server may go down before it has responded. Its uptime will show that.
+        // Tolerate a lost response, because the server may go down before it replies. Its uptime later shows whether it rebooted.
         Err(error) if !is_here && server.phase != NodePhase::Down && error.exit == Exit::Unavailable => {
             app.out.talk(format!("{name} did not confirm the restart ({}). Waiting for it.", error.what));
         }
@@ -101,7 +101,7 @@ pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Resu
     wait::restarted(app, client, name, ordered).await.map(|()| Reboot::Complete)
 }
 
-/// VMs of a node that stay there.
+/// Returns the names of the VMs on a node.
 async fn all_vms(client: &Client, node: &v1::Node) -> Result<Vec<String>> {
     let vms = collect(v1::ListQuery::default(), |query| client.list_vms(query)).await?;
     let here = vms.into_iter().filter(|vm| vm.node.as_ref().is_some_and(|on| on.id == node.id));

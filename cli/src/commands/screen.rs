@@ -69,12 +69,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 /// Whether the socket that has connected to `port` belongs to this user or to root.
 fn is_own(peer: SocketAddr, port: u16) -> bool {
     let SocketAddr::V4(peer) = peer else { return false };
-    // The kernel prints addresses in the machine's byte order. An IPv4 address in an IPv6 socket ends in the same way.
+    // Format addresses as `/proc/net/tcp` does, in native byte order. An IPv4-mapped address in
+    // `/proc/net/tcp6` ends with the same text.
     let printed = |ip: Ipv4Addr, port: u16| format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()));
     let (from, to) = (printed(*peer.ip(), peer.port()), printed(Ipv4Addr::LOCALHOST, port));
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let owner = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
-        // Match only established sockets (01): a closed socket is listed as root's.
+        // Match only established sockets (state 01), because the kernel lists a closed socket as owned by the root user.
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, local, remote, "01", _, _, _, uid, ..] if local.ends_with(&from) && remote.ends_with(&to) => {
                 uid.parse::<u32>().ok()

@@ -12,7 +12,7 @@ use crate::{
 pub async fn run(app: &App) -> Result<()> {
     let mut screen = app.local()?.setup().await?;
     let ca = screen.ca_certificate.take();
-    // A browser cannot write the context that `init` and `join` leave for root.
+    // If the server was set up in a browser, the root user has no `scpctl` context yet. Save one, as `init` and `join` do.
     if let Some(city) = &screen.city
         && app.store().is_ok_and(|store| store.contexts.contexts.is_empty())
     {
@@ -25,7 +25,7 @@ pub async fn run(app: &App) -> Result<()> {
     app.out.data(&screen, show)
 }
 
-/// The text fits a screen of 80 columns.
+/// Formats the setup instructions for the server's screen, within 80 columns.
 fn show(screen: &LocalSetup) -> String {
     let (url, fingerprint) = (screen.url.clone(), ("fingerprint", screen.fingerprint.clone()));
     match &screen.city {

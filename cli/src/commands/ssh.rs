@@ -36,10 +36,10 @@ const USERS: [(&str, &str); 12] = [
     ("freebsd", "freebsd"),
 ];
 
-/// A guest that does not listen after this time is assumed not to listen at all.
+/// How long to wait for a booting guest to accept connections.
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
-/// Deadline for connecting. A node tries each address of an unresponsive guest for seconds before it answers,
-/// which with the usual deadline would look like an unreachable node.
+/// Deadline for connecting to the guest. The node spends seconds on each address of an unresponsive guest, so
+/// with the usual deadline the node itself would appear unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -119,7 +119,7 @@ fn image_user(vm: &Vm) -> Option<&'static str> {
     USERS.iter().find(|(distribution, _)| image.starts_with(distribution)).map(|(_, user)| *user)
 }
 
-/// The command line that ssh gives to a shell, with the options that this one was given.
+/// Builds ssh's `ProxyCommand`, which runs `scpctl` again with the options of this invocation.
 fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
     let global = &app.global;
     let mut words = vec![program.to_owned(), "--quiet".into(), format!("--timeout={}", global.timeout)];

@@ -15,8 +15,8 @@ use crate::{
     output::{clean, mib, table},
 };
 
-/// How long to wait for probe results. A server replies before a slow service has responded; after this time,
-/// the service has either responded or counts as down.
+/// How long to poll for the results of service probes. The server returns the status without waiting for slow
+/// probes; after this time, each service has either responded or counts as down.
 const VERDICT_WITHIN: Duration = Duration::from_secs(9);
 const VERDICT_POLL: Duration = Duration::from_millis(500);
 

@@ -130,7 +130,8 @@ fn say_added(app: &App, disk: &v1::Disk) {
     ));
 }
 
-/// Returns the persistent name of a disk that the server already has.
+/// Finds a disk that is attached to the server, and returns its persistent device name. If the disk is new to
+/// the platform, checks that it is unused and asks before formatting it.
 async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<String> {
     let (node, yes) = (&order.node, order.yes);
     let devices = client.list_devices(node).await?.items;
@@ -154,7 +155,7 @@ fn format_question(node: &str, device: &v1::Device) -> String {
     )
 }
 
-/// Refuses a disk that is in use: only its owner may remove the data.
+/// Fails if the disk is in use. The user has to erase its data explicitly.
 fn is_unused(node: &str, device: &v1::Device) -> Result<()> {
     let Some(what) = &device.in_use else { return Ok(()) };
     let error = CliError::new(Exit::Refused, "disk_in_use", format!("{} of {node} {what}", device.path));
@@ -173,7 +174,7 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
         |disk: &&v1::Disk| disk.id.as_deref() == Some(word) || disk.id.is_some() && is_name(&disk.name, word);
     let id = match here.find(is_meant) {
         Some(disk) => disk.id.clone(),
-        // Only the disk's server knows its current device name.
+        // Look the name up in the node's device list, because only the node knows the disk's current device name.
         None => find(&client.list_devices(node).await?.items, word).and_then(|device| device.disk.clone()),
     };
     let id = id.ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! `scpctl encryption replace-keys` and `exposure`: what follows the theft of a server.
+//! `scpctl encryption replace-keys` and `exposure`: commands to run after a server was stolen.
 
 use scp_client::{
     client::{Client, ClientError},
@@ -52,7 +52,7 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
     exposure(app).await
 }
 
-/// What is still awaited, if anything.
+/// Polls the key replacement. The inner error describes what is still pending.
 async fn progress(client: &Client) -> std::result::Result<std::result::Result<(), String>, ClientError> {
     let (encryption, behind) =
         (client.get_encryption().await?, client.exposure().await?.servers_with_former_authority);
@@ -89,11 +89,11 @@ fn first_body(pem: &str) -> String {
     pem.split("-----").nth(2).unwrap_or(pem).split_whitespace().collect()
 }
 
-/// Stores the city's CAs in the context that the command uses, if it has one.
+/// Stores the city's CA certificates in the `scpctl` context in use, if there is one.
 fn trust(app: &App, certificates: &str) -> Result<()> {
     let mut store = app.store()?;
     let Some((name, context)) = store.find(app.global.context.as_deref())? else { return Ok(()) };
-    // Update the context only if it is this city's: `--socket` and `SCP_CA` may lead to another city.
+    // Update the context only if it belongs to the city that responded. `--socket` and `SCP_CA` may have selected another city.
     let is_of_city =
         |known: &String| certificates.split_whitespace().collect::<String>().contains(&first_body(known));
     if context.ca.as_ref().is_some_and(|known| known != certificates && is_of_city(known)) {
@@ -104,8 +104,8 @@ fn trust(app: &App, certificates: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the CAs that the context trusts. Root's context on a server first refreshes them from that server,
-/// which needs no verification.
+/// Returns the CA certificates that the context trusts. For the root user on a server, first refreshes them
+/// from the local `scpd`, which needs no verification.
 pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
     let store = app.store()?;
     let Some((_, context)) = store.find(name)? else { return Ok(None) };

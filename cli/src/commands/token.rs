@@ -90,7 +90,8 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
         id: Some(uuid::Uuid::now_v7().to_string()),
         name: name.to_owned(),
         user: create.user.clone(),
-        // Ignore the context's project: it says where a person works, not what a client may do.
+        // Restrict the token to a project only with an explicit `--project`. The context's project is just
+        // the user's default, and must not limit the token.
         project: app.global.project.clone(),
         role: create.role.map(Into::into),
         read_only: create.read_only,
@@ -127,7 +128,7 @@ async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     // Only users who may add servers see join tokens.
     let join = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
     let join = unless(Exit::Denied, join.map_err(CliError::from))?;
-    // Scripts that add servers and clean up afterwards expect only join tokens here.
+    // The table lists both kinds of token, but the JSON output has only join tokens, as scripts that add servers expect.
     app.out.data(&join, |join| shown(&api, join))
 }
 

@@ -96,7 +96,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             for entry in entries {
                 found.push(find(app, entry, kind).await?);
             }
-            // Purge VMs last, because purging a VM also purges its disks, which may be named too.
+            // Purge VMs last. Purging a VM also purges its disks, which the user may have listed as separate arguments.
             found.sort_by_key(|entry| !entry.volumes.is_empty());
             purge(app, &found, *yes).await
         }
@@ -119,7 +119,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// The project of the option or the context, or the only one.
+/// The project from `--project` or the saved context, or else the only visible project.
 async fn project(app: &App) -> Result<String> {
     if let Some(project) = app.project() {
         return Ok(project);

@@ -287,7 +287,7 @@ pub fn phase(phase: v1::VmPhase) -> &'static str {
     }
 }
 
-/// Returns a VM's phase for display, which is unknown while its server is down.
+/// Returns a VM's phase for display. The phase is shown as unknown while the VM's server is down.
 pub fn known_phase(vm: &v1::Vm) -> &'static str {
     match vm.phase {
         v1::VmPhase::Starting | v1::VmPhase::Running | v1::VmPhase::Stopping if vm.node_down => "unknown",
@@ -392,7 +392,7 @@ fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
 }
 
 fn usage(stats: &v1::VmStats) -> String {
-    // A running guest has used some of everything, so 0 means not measured.
+    // Leave zero values blank. These counters are never 0 for a running guest, so 0 means that they were not measured.
     let amount = |number: u64| if number == 0 { String::new() } else { bytes(number) };
     fields([
         ("cpu time", duration_ms(stats.cpu_time_ms)),

@@ -90,7 +90,7 @@ pub async fn protect(name: &str, is_protected: bool, app: &App) -> Result<()> {
     deletion::protect(app, "vms", &vm.id, &vm.name, is_protected).await
 }
 
-/// Whether the VM boots from a volume of its own, which would come first among its volumes.
+/// Whether the VM's root disk is a volume that was created with the VM. Such a volume is listed first.
 async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
     let Some(first) = vm.volumes.first().filter(|_| !vm.has_boot_volume) else { return Ok(false) };
     Ok(client.get_resource::<v1::Volume>(&first.id, None).await?.spec.boots)
@@ -106,8 +106,8 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
     }
     let mut targets = Vec::new();
     for vm in &vms {
-        // Promise nothing about the trash for a VM that is already being deleted: the earlier request decided
-        // that.
+        // Do not tell the user that a VM goes to the trash if it is already being deleted, because the
+        // earlier request may have bypassed the trash.
         let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
         let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
         if vm.phase == v1::VmPhase::Running

@@ -104,7 +104,7 @@ async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Res
     app.out.data(&vm, show)
 }
 
-/// The rows of `vm show` for these actions.
+/// The rows of `vm show` for the shutdown timeout, affinity, lock, unconfirmed resize and live migration.
 pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let resize = vm.resized_from.as_ref().map(|flavor| ("resized from", format!("{flavor}, not confirmed")));
     let affinity = vm.affinity.clone().map(|group| ("affinity", group));

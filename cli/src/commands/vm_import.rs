@@ -184,7 +184,7 @@ async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1:
     }
 }
 
-/// The descriptor's VM with its name here, and with the chosen disk first.
+/// Returns the VM described in the OVF file, with the name to import it under and with the selected boot disk first.
 fn machine(order: &Import, package: &Package) -> Result<Machine> {
     let file = &package.descriptor;
     let mut machine = descriptor::read(&file.text()?, order.configuration.as_deref())
@@ -248,7 +248,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         let has = count(cards, "network card");
         return Err(CliError::usage(format!("the VM has {has}: give --network once for each at most")));
     }
-    // NICs are ordered by their ports' ids, and UUIDs of version 7 ascend, so the order is kept.
+    // Generate ascending port ids (UUID version 7). NICs are sorted by port id, so this preserves their original order.
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
         network: order.network.get(at).cloned(),
@@ -316,7 +316,8 @@ fn fingerprint(medium: &Medium) -> Result<String> {
 
 async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Result<v1::Image> {
     let (client, place) = (app.client().await?, fingerprint(medium)?);
-    // A digest also identifies a new copy of the file. The console derives the same label from it.
+    // Prefer the file's digest for the image's source label, because it also matches a copy of the file at
+    // another path. The web console computes the same label.
     let content = medium.digest(digests).map(|it| HEXLOWER.encode(&Sha256::digest(it.to_string())[..16]));
     let source = content.unwrap_or_else(|| place.clone());
     if let Some(earlier) = found(client.get_image(name, app.project().as_deref()).await)? {
@@ -339,7 +340,7 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
     Ok(image)
 }
 
-/// Prints what an export does not carry over, and the next step.
+/// Prints what was not imported from the original VM, and the next step.
 fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
     if machine.tpm && vm.hardware.tpm {
         app.out.talk("warning: its TPM is new and empty; an encrypted disk will ask for its recovery key");

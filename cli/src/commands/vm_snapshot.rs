@@ -102,7 +102,8 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     }
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
     for disk in &snapshot.disks {
-        // Ignore a volume that is not found: one that replaces a deleted volume is not reverted in place.
+        // Ignore a volume that was deleted since the snapshot. It is replaced with a new volume, so there is
+        // no revert to wait for.
         if let Err(error) = reverted(&disk.volume.id, app).await
             && error.exit != Exit::NotFound
         {

@@ -29,7 +29,7 @@ pub async fn run_here<T: DeserializeOwned>(request: &Request, app: &App) -> Resu
     result(request.run(app).await?)
 }
 
-/// Runs a workflow and returns its result. `project` stores its files.
+/// Runs a workflow and returns its result. Its input files are uploaded to `project`.
 pub async fn perform<T: DeserializeOwned>(
     mut request: Request,
     project: Option<String>,
@@ -83,10 +83,11 @@ pub async fn fill_share(share: &str, archive: &Path, app: &App) -> Result<()> {
     })
 }
 
-/// Whether the city can run the workflow. Fails if it refuses the work itself.
+/// Whether the servers can run the workflow as an operation; if not, `scpctl` has to run it. Fails if the
+/// servers reject the request itself.
 pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
-    // Run locally for a `pg_dump` directory, which cannot be uploaded, and for an empty file, whose error the
-    // local steps explain.
+    // Run the workflow locally if its input is a `pg_dump` directory, which cannot be uploaded, or an empty
+    // file, for which the local steps give a clearer error.
     let size = |file: &mut String| {
         files::path_of(file).metadata().ok().filter(|it| it.is_file() && it.len() > 0).map(|it| it.len())
     };
@@ -138,7 +139,8 @@ pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)
 }
 
-/// Moves a file that an operation has written into an existing file. A cut connection resumes.
+/// Downloads an operation's output into the existing file `path`, then deletes it from the servers. Resumes
+/// after a broken connection.
 pub async fn download(id: &str, path: &Path, app: &App) -> Result<()> {
     let failed = |error: std::io::Error| CliError::file(path, &error);
     let mut file = File::options().write(true).truncate(true).open(path).map_err(failed)?;

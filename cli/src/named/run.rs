@@ -8,7 +8,7 @@ use std::{
 
 use super::{commands_in, files, tree};
 
-/// The subcommand that a text begins with, by its primary names: `vm create`.
+/// Returns the subcommand at the start of a text, such as `vm create`, with aliases resolved.
 fn subcommand(text: &str) -> Option<String> {
     let (mut command, mut names) = (tree(), Vec::new());
     let mut words =
@@ -43,20 +43,21 @@ fn named_in(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The commands that the rows of a table, or its shell functions, run. Expected output and comments do not
-/// count.
+/// Lists the `scpctl` commands that a table-driven test or its shell helpers run. Expected output and
+/// comments are ignored.
 fn run_by_table(text: &str) -> Vec<String> {
     let is_expectation =
         |line: &str| ["#", "out ", "err ", "not "].iter().any(|it| line.trim_start().starts_with(it));
     let run = |line: &str| {
-        // `shows TEXT WORDS…` runs `scpctl WORDS…`.
+        // The tests' shell helper `shows TEXT ARGS…` runs `scpctl ARGS…`.
         let shown = line.split("shows ").skip(1).filter_map(|rest| {
             let end = rest.chars().next().filter(|first| "'\"".contains(*first)).unwrap_or(' ');
             subcommand(rest.get(1..)?.split_once(end)?.1)
         });
-        // `db WORDS…` runs `scpctl db WORDS…`.
+        // The tests' shell helper `db ARGS…` runs `scpctl db ARGS…`.
         let of_databases = line.match_indices(" db ").filter_map(|(at, _)| subcommand(&line[at..]));
-        // `by USER WORDS…` and `in_partner WORDS…` run `scpctl WORDS…` as another user and in another city.
+        // The tests' shell helper `by USER ARGS…` runs `scpctl ARGS…` as another user, and `in_partner ARGS…`
+        // runs it in another city.
         let of_users = line.split(" by ").skip(1).filter_map(|rest| subcommand(rest.split_once(' ')?.1));
         let of_partner = line.split(" in_partner ").skip(1).filter_map(subcommand);
         shown.chain(of_databases).chain(of_users).chain(of_partner).chain(named_in(line)).collect::<Vec<_>>()
@@ -64,7 +65,7 @@ fn run_by_table(text: &str) -> Vec<String> {
     text.lines().filter(|line| !is_expectation(line)).flat_map(run).collect()
 }
 
-/// Lists the commands that the demo runs. It has each command's words as an array of strings.
+/// Lists the commands that the demo runs, by searching its source code for arrays of arguments.
 fn run_by_demo(source: &str) -> Vec<String> {
     let arrays = source
         .split("[\"")

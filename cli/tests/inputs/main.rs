@@ -28,7 +28,7 @@ fn play(options: &Options, tables: &[&str]) {
     table::play_with_data(options, tables, 0);
 }
 
-/// All tables share the functions of all scripts, and bash silently keeps the last definition of a name.
+/// Every table-driven test loads all helper scripts, and bash would silently use the last of two functions with the same name.
 #[test]
 fn no_shell_function_is_defined_twice() {
     let mut scripts = BTreeMap::new();
@@ -70,10 +70,10 @@ fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
     play(&Options { count: 2, libvirt: true }, &["snapshots"]);
 }
 
-/// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`.
+/// Needs `SCP_GUEST_IMAGE`. The test cases marked `slow` also need `SCP_FOREIGN_OVA`.
 #[test]
 fn a_vm_keeps_its_office_address_on_the_lan() {
-    // Size of each transfer in the slow rows.
+    // Size of each transfer in the test cases marked `slow`.
     const DATA_MIB: u64 = 100;
     table::play_with_data(&Options { count: 4, libvirt: true }, &["office"], DATA_MIB);
 }
@@ -85,7 +85,7 @@ fn the_commands_of_the_manual_that_no_other_table_has_work() {
 
 #[test]
 fn the_shell_examples_of_the_manual_work() {
-    // Size of the images, databases and backups in the slow rows.
+    // Size of the images, databases and backups in the test cases marked `slow`.
     const DATA_MIB: u64 = 120;
     table::play_with_data(&Options { count: 4, libvirt: true }, &["examples"], DATA_MIB);
 }
@@ -145,10 +145,11 @@ fn data_that_leaves_or_stays_behind_is_listed_until_it_is_erased() {
     play(&Options { count: 3, libvirt: true }, &["whereabouts"]);
 }
 
-/// The slow rows need `SCP_TOFU`, the directory in which OpenTofu and its OpenStack provider are installed.
+/// The test cases marked `slow` need `SCP_TOFU`, the directory in which OpenTofu and its OpenStack provider are installed.
 #[test]
 fn an_exported_project_is_rebuilt_in_another_city_with_the_same_data() {
-    // Extends the rows' timeout, because both engines and two cities run on one machine.
+    // Command timeouts grow with this size. They must be longer here, because both database engines and two
+    // cities run on one machine.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 2, libvirt: true }, &["exit"], DATA_MIB);
 }
@@ -165,7 +166,7 @@ fn a_partner_city_stores_backups_that_nobody_reads_or_deletes_and_a_new_city_res
 
 #[test]
 fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_it() {
-    // Size of the volume whose restore the slow rows interrupt.
+    // Size of the volume whose restore is interrupted by the test cases marked `slow`.
     let size_mib = if is_slow() { 400 } else { 0 };
     table::play_with_data(
         &Options { count: if is_slow() { 4 } else { 2 }, libvirt: true },
@@ -174,7 +175,7 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
     );
 }
 
-/// All rows are slow ones. They need Chromium, and `npm ci` in `web/`.
+/// Runs only with the slow tests. Needs Chromium, and `npm ci` in `web/`.
 #[test]
 fn a_browser_creates_joins_and_restores_a_city() {
     if is_slow() && std::env::var_os(scp_servers::system::VARIABLE).is_none() {
@@ -197,7 +198,7 @@ fn waiting_ends_and_lists_are_true_when_a_server_is_excluded_or_dead() {
     play(&Options { count: 3, libvirt: true }, &["answers"]);
 }
 
-/// All rows of this test are marked `slow`.
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
 #[test]
 fn mariadb_keeps_large_commits_and_both_engines_restore_the_requested_moment() {
     if is_slow() {
@@ -210,7 +211,7 @@ fn a_replaying_or_restored_member_costs_no_acknowledged_row() {
     play(&Options { count: 3, libvirt: true }, &["database-failover"]);
 }
 
-/// All rows of this test are marked `slow`.
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
 #[test]
 fn what_stops_a_database_is_repaired_or_reported() {
     if is_slow() {
@@ -218,7 +219,7 @@ fn what_stops_a_database_is_repaired_or_reported() {
     }
 }
 
-/// All rows of this test are marked `slow`.
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
 #[test]
 fn databases_outlast_full_disks_a_power_cut_and_old_age() {
     if is_slow() {
@@ -231,20 +232,20 @@ fn settings_locale_and_size_reach_every_member_one_at_a_time() {
     play(&Options { count: 3, libvirt: true }, &["database-settings"]);
 }
 
-/// The rows that build no root also run in the city of the table `operations`.
+/// Runs only with the slow tests. The cases that build no root file system also run together with the test table `operations`.
 #[test]
 fn runtimes_and_engines_have_the_stated_version_and_an_upgrade_loses_no_row() {
-    // Extends the rows' timeout, because one row can build two root file systems.
+    // Command timeouts grow with this size. They must be longer here, because one command can build two root file systems.
     const DATA_MIB: u64 = 250;
     if is_slow() {
         table::play_with_data(&Options { count: 3, libvirt: true }, &["runtimes"], DATA_MIB);
     }
 }
 
-/// All rows of this test are marked `slow`.
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
 #[test]
 fn a_security_update_reaches_running_services() {
-    // Extends the rows' timeout, because one row can build two root file systems.
+    // Command timeouts grow with this size. They must be longer here, because one command can build two root file systems.
     const DATA_MIB: u64 = 250;
     if is_slow() && std::env::var_os(scp_servers::system::VARIABLE).is_none() {
         table::play_with_data(&Options { count: 3, libvirt: true }, &["updates"], DATA_MIB);
@@ -268,18 +269,19 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
     play(&Options { count: 2, libvirt: true }, &["access"]);
 }
 
-/// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`, the file of `cargo xtask guest --foreign`.
+/// Needs `SCP_GUEST_IMAGE`. The test cases marked `slow` also need `SCP_FOREIGN_OVA`, the file that
+/// `cargo xtask guest --foreign` creates.
 #[test]
 fn disks_and_vms_of_other_hypervisors_are_imported_whole_or_refused() {
-    // Size of the test guest, and of the compressed disk in the slow rows.
+    // Size of the test guest, and of the compressed disk in the test cases marked `slow`.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 1, libvirt: true }, &["importing"], DATA_MIB);
 }
 
-/// The slow rows need `SCP_INSTALLER`, the file of `cargo xtask guest --installer`.
+/// The test cases marked `slow` need `SCP_INSTALLER`, the file that `cargo xtask guest --installer` creates.
 #[test]
 fn a_guest_gets_its_hardware_and_keeps_its_variables_and_tpm_through_a_failover() {
-    // Size of the installed disk in the slow rows.
+    // Size of the installed disk in the test cases marked `slow`.
     const DATA_MIB: u64 = 64;
     table::play_with_data(&Options { count: 3, libvirt: true }, &["hardware"], DATA_MIB);
 }
@@ -301,7 +303,7 @@ fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_serve
 
 #[test]
 fn people_of_a_directory_log_in_until_they_leave() {
-    // Size of Samba's databases in the slow rows.
+    // Size of Samba's databases in the test cases marked `slow`.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 1, libvirt: false }, &["directories"], DATA_MIB);
 }

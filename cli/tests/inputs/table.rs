@@ -91,7 +91,7 @@ impl Row<'_> {
 /// Runs tables one after another on new servers, and reports all rows that fail. The rows' timeout grows with
 /// `$SIZE_MIB`, the amount of data that the tables write.
 pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
-    // The rows start `scpd` and found their cities themselves.
+    // Create only the servers. The table's own commands start `scpd` and initialise the cities.
     let mut city = City::new(options).unwrap();
     city.on_all(Server::start).unwrap();
     scp_servers::mirror::start(&city.servers).unwrap();

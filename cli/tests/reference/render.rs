@@ -18,7 +18,7 @@ pub fn is_rewriting() -> bool {
     std::env::var_os("REWRITE").is_some()
 }
 
-/// Whether the page has this text. With `REWRITE` the page is written first.
+/// Whether the reference page `name` equals `text`. If the environment variable `REWRITE` is set, the page is overwritten first.
 pub fn is_current(name: &str, text: &str) -> bool {
     let (path, text) =
         (folder().join(name), format!("{text}<!-- Generated from the help texts by: {REGENERATE} -->\n"));
@@ -38,7 +38,7 @@ pub fn section(command: &Command, level: usize) -> String {
     if !aliases.is_empty() {
         text += &format!("Aliases: {}\n\n", aliases.join(", "));
     }
-    // Descriptions are laid out for a terminal, with indented examples.
+    // Put the description in a code block, because it is laid out for a terminal, with indented examples.
     let usage = command.clone().render_usage();
     text += &format!("```text\n{}\n```\n\n", format!("{usage}\n\n{details}").trim_end());
     let is_listed = |arg: &&Arg| {

@@ -176,7 +176,7 @@ impl TestCluster {
         answer
     }
 
-    /// The next thing that a scheduler or an agent would do about the state.
+    /// Returns the next command that a real scheduler or agent would propose for this state.
     fn due(&self, state: &State) -> Option<(Actor, Command)> {
         let report = |report| {
             let batch = ReportBatch { node: self.node, reports: vec![report] };

@@ -10,7 +10,7 @@ pub const PAUSE_MS_MIN: u64 = 1_000;
 pub const PAUSE_MS_MAX: u64 = 300_000;
 
 /// Maximum retry delay for the units that a full or hung disk stops: replicas, heads, database members and
-/// paused guests. Services wait for them.
+/// paused guests. It is short, because services are waiting for these units.
 pub(crate) const STORAGE_PAUSE_MS_MAX: u64 = 10_000;
 
 /// Returns the retry delay after `failures` consecutive failures, or 0 if there were none. It doubles from

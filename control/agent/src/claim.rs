@@ -1,4 +1,4 @@
-//! Ownership of a unit's instance, decided by its epoch.
+//! Decides from its epoch whether a unit found on this node still belongs here.
 
 use scp_model::{Epoch, NodeId, Unit};
 use scp_state::State;
@@ -9,7 +9,7 @@ use scp_state::State;
 pub(crate) enum Claim {
     /// The unit is placed on this node under this epoch, or is being migrated here under it.
     Ours,
-    /// The placement was granted once and has ended, so the instance must be removed.
+    /// The unit's placement on this node has ended, so the unit must be removed.
     Ended,
     /// The epoch is newer than this node's copy of the state. The unit is left alone until the state has
     /// caught up.
@@ -18,8 +18,8 @@ pub(crate) enum Claim {
     Orphan,
 }
 
-/// Classifies a unit found on this node. Each epoch is a log index and is granted once, so a state that has
-/// reached the epoch without granting it to this node will never do so.
+/// Classifies a unit found on this node. An epoch is the Raft index of a placement. Once the state has
+/// applied that index, a placement that it does not show here can never appear later.
 pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Claim {
     if epoch.0 > state.index {
         return Claim::Ahead;
@@ -33,7 +33,8 @@ pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Clai
     }
     match state.grant(unit, me) {
         Some(granted) if granted == epoch => Claim::Ours,
-        // This log never granted the epoch: the city was recreated with the same ids.
+        // The unit's epoch is newer than its placement in the state, so it comes from another Raft log: the
+        // city was recreated with the same ids.
         Some(granted) if granted < epoch => Claim::Orphan,
         Some(_) | None => Claim::Ended,
     }

@@ -42,7 +42,7 @@ impl Round<'_> {
         }
     }
 
-    /// Sends the member its role. The member reports its progress itself.
+    /// Reconciles one database member on this node: reports changes in its observed status, and sends it its role.
     fn member(&mut self, resource: &Resource, status: &DatabaseStatus) {
         let (id, me) = (resource.id, self.me);
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
@@ -113,7 +113,7 @@ fn built_versions(state: &State, database: &Database) -> BTreeSet<String> {
     recipes.filter(|it| state.root_archive(&(*it).into()).is_some()).map(|it| it.version.into()).collect()
 }
 
-/// Clears the fields of a member's fact that release 0.2 cannot read.
+/// Clears those fields of a database member's status that release 0.2 (format level 2) cannot read.
 fn as_of_second_level(mut fact: MemberFact) -> MemberFact {
     if let MemberRun::Serving { backup, .. } = &mut fact.run {
         backup.size_mib = 0;
@@ -140,8 +140,8 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     Endpoints { databases: databases.collect(), nodes: nodes.collect(), barred: barred(state) }
 }
 
-/// The nodes that may not store each database's backups. Usually everything is allowed, and there is no
-/// entry.
+/// For each database, the nodes that its data rules bar from storing its backups. Databases without such
+/// nodes, the usual case, have no entry.
 fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
     if state.residency.projects.is_empty() {
         return BTreeMap::new();

@@ -24,9 +24,8 @@ pub const FETCH_TRIES: u32 = 4;
 /// on disk before its record is committed, and the commit is retried for ten seconds.
 pub const UNKNOWN_IMAGE_MS: u64 = 45_000;
 
-/// Number of complete observations that have to miss an image before it is reported as gone, if the state
-/// lists it here. The first may have begun before the image arrived: a node receives an image, has it
-/// recorded as held, and only then observes again.
+/// Number of complete observations that must miss an image before it is reported as gone from this node. One
+/// is not enough, because it may have begun before the image arrived and was recorded in the state.
 pub const GONE_OBSERVATIONS: u64 = 2;
 
 impl Round<'_> {
@@ -45,14 +44,15 @@ impl Round<'_> {
         }
         self.images_left();
         let world = self.world;
-        // The image is registered without data, so the local data comes from an upload that is not committed.
+        // An image that is registered without data counts as unknown too, because its local data comes from
+        // an upload that is not committed.
         let unknown = |id: &ImageId| state.compute.images.get(id).is_none_or(|image| image.pending.is_some());
         let now = self.now;
         self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));
         for id in world.images.iter().copied().filter(unknown) {
-            // An operation on this node may still commit the image, however long the quorum is away, so
-            // restart the grace period.
+            // Restart the grace period before the unknown image is deleted. An operation on this node may
+            // still commit it, even after a long loss of quorum.
             if state.operations.running_on(self.me).any(|it| it.may_store(id)) {
                 self.memory.unknown_images.insert(id, now);
             }
@@ -107,7 +107,8 @@ impl Round<'_> {
             Some(ReplicaStatus::Assigned | ReplicaStatus::Failed { .. }) => {
                 self.queue_report(Report::ImageHeld { image: image.id });
             }
-            // The image was fetched for a VM before the scheduler assigned it.
+            // Report the replica although the scheduler has not assigned it to this node: it was fetched
+            // because a local VM uses it.
             None if self.is_used(image.id) => self.queue_report(Report::ImageHeld { image: image.id }),
             // No node is recorded as having the image, so report this replica instead of dropping what may be
             // the only one.
@@ -119,7 +120,7 @@ impl Round<'_> {
     }
 
     fn is_used(&self, image: ImageId) -> bool {
-        // The CD of a guest that is being migrated here counts, too.
+        // An image is also in use if it is in the CD drive of a VM that is migrating to this node.
         self.state.derived.image_users_on.contains_key(&(image, self.me))
             || self.state.arrivals_on(self.me).any(|(vm, _)| vm.spec.hardware.cd_drive.image() == Some(image))
     }
@@ -174,8 +175,8 @@ impl Round<'_> {
         holders
     }
 
-    /// Removes this node's replica of an image, unless a local unit may be based on it. An orphan could be
-    /// based on any image.
+    /// Removes this node's replica of an image, unless a local unit may be based on it. A unit that the state
+    /// does not know (an orphan) could be based on any image.
     fn drop_image(&mut self, image: ImageId) {
         let uses =
             |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.images().any(|it| it == image));

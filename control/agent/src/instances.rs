@@ -46,7 +46,8 @@ impl Round<'_> {
             Some(InstanceRun::Succeeded) if instance.job == Job::Build => self.store_build(key),
             Some(run) => Some(run.clone()),
             None if instance.draining_since.is_some() => Some(InstanceRun::Starting),
-            // After a restart of the server, the instance gets no requests until it is healthy again.
+            // The instance is not running, for example after a reboot. Start it, and report it as starting so
+            // that it gets no requests until it is healthy.
             None => self.start_instance(key, app, instance).or(Some(InstanceRun::Starting)),
         };
         if let Some(run) = seen.map(clipped).filter(|run| instance.is_news(run)) {
@@ -102,7 +103,7 @@ fn clipped(run: InstanceRun) -> InstanceRun {
     }
 }
 
-/// The variables of an instance, from its release's template with the secrets in the clear.
+/// Builds an instance's environment variables from its release's template, with the secrets decrypted.
 pub fn environment_of(
     state: &State,
     key: InstanceKey,
@@ -135,8 +136,8 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     let has_services = instance.job != Job::Build;
     let is_live = app.status.live == Some(instance.release);
     let persistence = template.persistence.clone().filter(|_| has_services);
-    // After a failed rollout, the live release is merged back into the files. It must start whatever the
-    // failed release left there, so conflicts never stop it.
+    // For the live release, resolve merge conflicts by keeping the application's files. After a failed rollout that
+    // release is merged into the persistent files again, and must start regardless of what the failed release left.
     let merge = persistence.as_ref().map(|it| if is_live { Conflicts::Keep } else { it.conflicts });
     let service = match instance.job {
         Job::Task(number) => app.status.tasks.get(&number)?.service.clone(),
@@ -166,8 +167,8 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     })
 }
 
-/// The routes that an application is given as its own. A test restore has no host name, so it gets the routes
-/// of the original application: its code may accept no other names.
+/// The routes that an application is told it has. A copy made for a test restore has no host name, so it is
+/// told the original application's routes, because its code may reject other names.
 fn routes_seen_by(state: &State, app: AppRecord<'_>) -> Vec<Route> {
     let original = match state.proof_of(Subject::Resource(app.resource.key())).map(|it| it.work.subject()) {
         Some(Subject::Resource(key)) => state.app(key.id),

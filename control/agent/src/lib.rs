@@ -80,8 +80,8 @@ pub use crate::{
 /// Minimum number of failed attempts before an op counts as failing. Earlier failures are normal, because a
 /// dependency may be ready a moment later.
 pub const FAILING_TRIES_MIN: u32 = 3;
-/// Maximum number of failing ops that are reported. More failures than this have a common cause, which any of
-/// them shows.
+/// Maximum number of failing ops that are reported. If more fail, they probably share a cause, so a sample is
+/// enough.
 pub const FAILING_MAX: usize = 20;
 
 /// One node's agent. All of its memory can be rebuilt: a new agent converges to the same state.
@@ -100,8 +100,8 @@ pub enum Standing {
     /// Since this process started, and within the last few seconds, the leader has confirmed that the local
     /// state holds everything committed.
     CaughtUp,
-    /// The local state may be outdated. Nothing is started, since another node may own it by now, and nothing
-    /// is reported. Removals that any state has ordered are still executed.
+    /// The local state may be outdated. No unit is started, since it may have moved to another node, and
+    /// nothing is reported. Removals are still executed, because a newer state cannot revoke them.
     Behind,
 }
 
@@ -111,8 +111,8 @@ pub struct Plan {
     /// Ops to run concurrently, at most one at a time per subject. The result of each must be passed to
     /// [`Agent::finished`].
     pub ops: Vec<Op>,
-    /// Subjects whose op [waits for a guest](Op::waits_for_guest) and is no longer wanted. The caller drops
-    /// each such op and reports it as failed.
+    /// The objects whose running op [waits for a guest](Op::waits_for_guest) but has become obsolete. The
+    /// caller must abort each such op and report it as failed.
     pub cancelled: Vec<OpSubject>,
     /// At most [`REPORTS_MAX`](scp_model::fact::REPORTS_MAX) reports. Propose batches in order, one at a
     /// time. No response is needed: a report that the state does not reflect after a while is issued again.
@@ -150,7 +150,7 @@ impl Agent {
         self.world.observe(facts);
     }
 
-    /// Handles a fact that the engine reported on its own (`Driver::events`).
+    /// Handles an event that a driver sent without being polled (`Driver::events`).
     pub fn noticed(&mut self, fact: Fact) {
         self.world.learn(fact);
     }
@@ -204,7 +204,7 @@ impl Agent {
         }
     }
 
-    /// Subjects that keep failing on this node, with their latest errors; at most [`FAILING_MAX`].
+    /// The objects whose ops keep failing on this node, with their latest errors; at most [`FAILING_MAX`].
     pub fn failing(&self) -> Vec<Failing> {
         self.memory.failing(FAILING_TRIES_MIN).take(FAILING_MAX).collect()
     }

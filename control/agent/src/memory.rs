@@ -35,14 +35,14 @@ pub(crate) struct Memory {
     given: BTreeMap<ReportKey, (Report, Timestamp)>,
     /// When each local image that the state does not know was first noticed.
     pub(crate) unknown_images: BTreeMap<ImageId, Timestamp>,
-    /// Images that the state lists on this node but that are not observed, each with the observation count at
-    /// which it was first missing.
+    /// Images that the state lists on this node but that the driver did not find, each with the sequence
+    /// number of the first observation that missed it.
     pub(crate) missing_images: BTreeMap<ImageId, u64>,
-    /// Unwanted images that are no longer observed, each with the observation count at which it was first
-    /// gone.
+    /// Unwanted images that the driver does not find any more, each with the sequence number of the first
+    /// observation that missed it.
     pub(crate) left_images: BTreeMap<ImageId, u64>,
-    /// Added disks that the state lists but that are not observed, each with the observation count at which
-    /// it was first missing.
+    /// Storage disks that the state lists but that the driver did not find, each with the sequence number of
+    /// the first observation that missed it.
     pub(crate) missing_disks: BTreeMap<DiskId, u64>,
     /// When each removal first became necessary.
     pub(crate) removals: BTreeMap<Unit, Timestamp>,
@@ -50,8 +50,8 @@ pub(crate) struct Memory {
     pub(crate) forced: BTreeSet<(VmId, Epoch)>,
 }
 
-/// Distinguishes ops on the same subject, so that a changed op is not delayed by the failures of the previous
-/// one.
+/// Distinguishes different ops on the same object, so that a new op does not inherit the previous op's retry
+/// delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OpKey {
     EnsureImage,
@@ -190,8 +190,8 @@ impl Memory {
         }
     }
 
-    /// When the clock is set back, moves all deadlines back too. Otherwise a pause of a second would last for
-    /// as long as the clock was wrong.
+    /// If the system clock has jumped back, moves all deadlines back too. Otherwise every retry delay would
+    /// grow by the size of the jump.
     pub(crate) fn follow_clock(&mut self, now: Timestamp) {
         let back_ms = std::mem::replace(&mut self.planned_at, now).since_ms(now);
         if back_ms == 0 {
@@ -233,13 +233,13 @@ impl Memory {
         let Some(memory) = self.vms.get_mut(&vm) else { return };
         let begins = matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. });
         match failure.map(|failure| failure.class) {
-            // After a successful op, the driver has reported what exists on this node.
+            // A successful op returns the VM's actual state, which ends any uncertainty about whether it runs.
             None => memory.in_doubt_since = None,
             Some(FailureClass::Retryable | FailureClass::Terminal) if begins => {
                 memory.in_doubt_since = Some(observations);
             }
-            // The VM is not in doubt: other ops never start it, and a fenced op is refused before it does
-            // anything.
+            // These failures cannot have started the VM: either the op never starts VMs, or it was rejected
+            // for its outdated epoch before it did anything.
             Some(FailureClass::Retryable | FailureClass::Terminal | FailureClass::Fenced) => {}
         }
     }
@@ -285,12 +285,12 @@ impl Memory {
         self.paces.get(&subject)
     }
 
-    /// Returns the retry state of exactly this op.
+    /// Returns the op's retry state; `None` if the stored retry state belongs to a different op on the same object.
     pub(crate) fn pace_of(&self, op: &Op) -> Option<&Pace> {
         self.pace(op.subject()).filter(|pace| pace.key == OpKey::of(op))
     }
 
-    /// Why the last try on a subject failed.
+    /// The error message of the last op on this object, if it failed.
     pub(crate) fn failure(&self, subject: OpSubject) -> Option<&str> {
         Some(self.paces.get(&subject)?.failure.as_ref()?.message.as_str())
     }
@@ -324,7 +324,7 @@ impl Memory {
         }
     }
 
-    /// Selects the reports to send now, and when to reconsider those that are held back.
+    /// Selects the reports to send now. Recently sent reports are held back; also returns when they are due to be resent.
     pub(crate) fn give_reports(
         &mut self,
         wanted: Vec<Report>,
@@ -430,11 +430,11 @@ pub(crate) struct VmMemory {
 }
 
 impl VmMemory {
-    /// Rebuilds the record from the state, which has enough to continue after a restart.
+    /// Rebuilds a VM's history from the replicated state, for example after `scpd` has restarted.
     pub(crate) fn from_state(me: NodeId, vm: &Vm, epoch: Epoch) -> Self {
         let status = &vm.status;
         let (failures, end_counted) = match status.phase {
-            // A new placement starts over.
+            // A newly placed VM starts with no failures.
             VmPhase::Pending | VmPhase::Bound => (0, false),
             VmPhase::Crashed => (status.failures, true),
             VmPhase::Starting
@@ -460,7 +460,7 @@ impl VmMemory {
         self.in_doubt_since.is_some_and(|since| observations < since + 2)
     }
 
-    /// Counts the VM's exit, only once.
+    /// Counts the VM's exit as a failure. Repeated calls for the same exit have no effect.
     pub(crate) fn ended(&mut self, me: NodeId, vm: VmId, now: Timestamp) {
         if !self.end_counted {
             self.end_counted = true;

@@ -150,7 +150,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Ends a migration that was handed over to this node.
+    /// Reports that a VM has arrived on this node, which completes its live migration.
     pub(crate) fn report_arrival(&mut self, vm: &Vm, epoch: Epoch, fact: Option<&VmFact>) {
         let is_busy = self.memory.in_flight.contains_key(&OpSubject::Unit(Unit::Vm(vm.id)));
         if vm.is_resuming() && !is_busy {
@@ -175,8 +175,8 @@ impl<'a> Round<'a> {
         if is_reported { self.state.cpu_on(self.me) } else { Some(self.unreported_cpu(&own)) }
     }
 
-    /// The CPU model for a guest that starts before the state has this node's current processor, for example
-    /// after an update of QEMU.
+    /// Computes a guest's CPU model from this node's observed processor. Used while the state does not have
+    /// that information yet, for example after an update of QEMU.
     fn unreported_cpu(&self, own: &Processor) -> GuestCpu {
         let others = self.state.nodes.values().filter(|it| it.id != self.me && it.profile.compute.runs_vms());
         let others = others.filter_map(|it| it.processor.as_deref());

@@ -9,7 +9,7 @@ pub(crate) fn message(text: String) -> String {
     cut(text, limits::MESSAGE_BYTES_MAX)
 }
 
-/// Truncates an orphan's texts to the lengths that the state stores.
+/// Truncates the texts in a report about an orphan (a unit unknown to the state) to the lengths that the state stores.
 pub(crate) fn clip(orphan: Orphan) -> Orphan {
     Orphan { name: cut(orphan.name, limits::ORPHAN_NAME_BYTES_MAX), detail: message(orphan.detail) }
 }

@@ -24,15 +24,16 @@ use crate::{
 /// hundred VMs would have all of them half started instead of some running.
 pub const STARTS_MAX: usize = 8;
 
-/// Maximum number of concurrent image fetches. One saturates the link, and the second fills its pauses.
+/// Maximum number of concurrent image fetches. One fetch can saturate the link; a second uses the link while
+/// the first is stalled.
 pub const FETCHES_MAX: usize = 2;
 
 /// Maximum number of concurrent ops on replicas, heads and database members. Each op takes milliseconds, and
 /// a guest may be waiting for it.
 pub const VOLUMES_MAX: usize = 32;
 
-/// Maximum number of concurrent guest shutdowns. Each may take minutes, so they do not count as starts or
-/// removals.
+/// Maximum number of concurrent guest shutdowns. They have their own limit because each may take minutes, and
+/// would otherwise block starts and removals.
 const SHUTDOWNS_MAX: usize = 128;
 
 /// Maximum number of concurrent forced stops and removals.
@@ -41,12 +42,12 @@ pub const ENDS_MAX: usize = 32;
 /// Maximum number of application instances that are started or removed concurrently.
 pub const INSTANCES_MAX: usize = 64;
 
-/// How long a pending removal blocks every start on the node, in milliseconds, provided that it was tried
-/// [`REMOVAL_TRIES_STRICT`] times. One broken disk must not keep an entire node out of service for good. The
-/// affected VM itself never starts beside its old instance.
+/// How long a pending removal blocks all starts on the node, in milliseconds. After this time and
+/// [`REMOVAL_TRIES_STRICT`] attempts, it blocks only the start of the same VM, so that one broken disk cannot
+/// keep the whole node out of service.
 pub const REMOVAL_STRICT_MS: u64 = 60_000;
 
-/// See [`REMOVAL_STRICT_MS`].
+/// Minimum number of attempts before a failing removal stops blocking other starts; [`REMOVAL_STRICT_MS`] must have passed too.
 pub const REMOVAL_TRIES_STRICT: u32 = 3;
 
 /// Time that a running guest has to release a disk that is being detached, in milliseconds.
@@ -62,7 +63,8 @@ pub(crate) struct Round<'a> {
     pub(crate) caught_up: bool,
     /// Why this node may not start units or fetch images now, for users to read; `None` if it may.
     pub(crate) hold: Option<&'static str>,
-    /// Whether replicas may serve new heads, because no pending removal on this node prevents it.
+    /// Whether this node may start or reconfigure replicas, heads, database members and instances: it is up,
+    /// and has caught up with the Raft log. Pending removals do not prevent that.
     pub(crate) may_serve: bool,
     /// Images that VMs and volumes here wait for.
     pub(crate) images_needed: BTreeSet<ImageId>,
@@ -75,7 +77,7 @@ pub(crate) struct Round<'a> {
     wake_at: Option<Timestamp>,
 }
 
-/// The node's view from which a round is planned.
+/// The node's inputs to one planning round.
 pub(crate) struct NodeView<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a State,
@@ -145,7 +147,8 @@ impl<'a> Round<'a> {
         let ended =
             self.world.units().filter(|&(unit, epoch)| match claim(self.state, self.me, unit, epoch) {
                 Claim::Ended => true,
-                // An orphan is removed only if it has no data and its volume was deleted.
+                // Units unknown to the state are left alone. The exception is a deleted volume's head that is
+                // still waiting for a migration, because it holds no data.
                 Claim::Orphan => self.world.is_waiting(unit, epoch),
                 Claim::Ours | Claim::Ahead => false,
             });
@@ -162,7 +165,7 @@ impl<'a> Round<'a> {
         self.memory.removals.retain(|unit, _| lost.contains_key(unit));
         for (unit, epoch) in &lost {
             let since = *self.memory.removals.entry(*unit).or_insert(self.now);
-            // A guest that shuts down has no new owner yet, so other guests need not wait for it.
+            // A graceful shutdown does not block other starts on this node, because the VM has not been placed elsewhere yet.
             let stop = if let Unit::Vm(vm) = unit { self.shutdown(*vm, *epoch, since) } else { None };
             let strict = stop.is_none() && self.is_strict(*unit, since);
             if strict {
@@ -171,13 +174,14 @@ impl<'a> Round<'a> {
             held_up |= strict;
             self.removing.insert(*unit);
             match unit {
-                // The server's shutdown stops this guest, which has no new owner yet.
+                // Issue no op: the server's own shutdown stops this guest gracefully, and the VM has not been
+                // placed elsewhere yet.
                 Unit::Vm(vm) if place.is_shutting_down && self.shutdown(*vm, *epoch, self.now).is_some() => {}
                 Unit::Vm(vm) => {
                     self.tell_delay(*vm, *epoch);
                     self.ask(stop.unwrap_or(Op::RemoveVm { vm: *vm, epoch: *epoch }));
                 }
-                // Stop the head's guest first, or the guest would see its disk fail.
+                // Remove a volume's head only after its VM is gone, or the guest would see its disk fail.
                 Unit::Head(_) if self.guest_of(*unit).is_some_and(|vm| lost.contains_key(&Unit::Vm(vm))) => {}
                 Unit::Head(_) if self.is_detaching(*unit) && self.now.since_ms(since) < DETACH_MS => {
                     self.wake(since.plus_ms(DETACH_MS));
@@ -192,8 +196,8 @@ impl<'a> Round<'a> {
         held_up
     }
 
-    /// Returns the op that gracefully shuts down a guest that is being drained, moved or deleted, so that the
-    /// disks that remain do not look as after a power cut.
+    /// Returns the op that gracefully shuts down a guest that is being drained, moved or deleted, so that its
+    /// surviving volumes have clean file systems.
     fn shutdown(&self, id: VmId, epoch: Epoch, since: Timestamp) -> Option<Op> {
         let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
@@ -203,7 +207,8 @@ impl<'a> Round<'a> {
             Some(VmTask::Rebuild) => self.state.volumes_of(id).any(|(_, volume)| !volume.is_root),
             _ => is_drained || self.state.volumes_of(id).next().is_some(),
         };
-        // The driver enforces the timeout. This limit is for stops that keep failing.
+        // Give up on a graceful stop if it has kept failing for `REMOVAL_STRICT_MS`. A stop in progress may
+        // continue, because the driver enforces its timeout.
         let has_time =
             self.now.since_ms(since) < REMOVAL_STRICT_MS || self.memory.is_in_flight(id, Op::waits_for_guest);
         (runs && has_data && has_time).then(|| crate::vm::stop(self.state, vm, epoch))
@@ -215,8 +220,8 @@ impl<'a> Round<'a> {
             && self.state.volumes_of(vm.id).any(|(volume, _)| volume.made_for != Some(vm.id))
     }
 
-    /// Whether `volume` is the old root disk of a VM that is being rebuilt, and is still in use. Removing it
-    /// early would keep the guest from shutting down, and QEMU and the head would wait for their last flush.
+    /// Whether `volume` is the old root disk of a VM that is being rebuilt, and is still in use. It must not
+    /// be removed yet, or the guest's shutdown would hang while QEMU and the head wait for their final flush.
     fn serves_shutdown(&self, volume: ResourceId) -> bool {
         let root = self.state.spec_of::<Volume>(volume).filter(|volume| volume.is_root);
         root.and_then(|root| self.state.compute.vms.get(&root.vm?)).is_some_and(|vm| {
@@ -242,9 +247,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether the unit's removal must finish before anything starts on this node, because the unit may have
-    /// a new owner. False for a VM being deleted, which nothing waits for, and for a replica or head, because
-    /// other servers reject the old one.
+    /// Whether the unit's removal must finish before anything starts on this node, because the unit may
+    /// already run elsewhere. False for a VM that is being deleted, and for replicas and heads, which other
+    /// servers fence by epoch.
     fn is_strict(&self, unit: Unit, since: Timestamp) -> bool {
         let Unit::Vm(vm) = unit else { return false };
         let deleting = self.state.compute.vms.get(&vm).is_some_and(Vm::is_deleting);
@@ -269,8 +274,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether the guest had to be forced off in order to leave. False for a VM that its owner stopped,
-    /// because a forced stop was already reported then.
+    /// Whether the guest had to be powered off to remove it from this node. False for a VM that its owner
+    /// stopped, because that forced stop has been reported already.
     fn was_forced_to_leave(&self, vm: VmId, epoch: Epoch) -> bool {
         let moves = self.state.compute.vms.get(&vm).is_some_and(|vm| {
             vm.spec.power == Power::Running && (!vm.is_deleting() || self.leaves_volumes(vm))
@@ -304,7 +309,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether a driver confirmed the removal, and nothing was seen since.
+    /// Whether a driver has confirmed the unit's removal, and the unit has not been observed since.
     fn is_gone(&self, unit: Unit, epoch: Epoch) -> bool {
         scp_mutant::on("gone-before-removed")
             || !self.world.shows(unit, epoch) && self.world.is_removed(unit, epoch)
@@ -348,7 +353,7 @@ impl<'a> Round<'a> {
                 self.ops.push(op);
             }
             Leave::Busy if self.overrides_shutdown(&op) => self.cancelled.push(op.subject()),
-            // Any op that finishes frees capacity, and the node then plans again.
+            // The op must wait for a running op. No timer is needed, because the node plans again whenever an op finishes.
             Leave::Now | Leave::Busy => {}
             Leave::At(at) => self.wake(at),
         }
@@ -379,7 +384,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The node has a unit that is newer than its copy of the state.
+/// Error for a unit on this node whose epoch is newer than the node's copy of the state.
 pub(crate) struct NewerIsHere;
 
 #[derive(PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The configuration of this node's router, from the state. The node adds the certificate that the city's CA issues to it.
 //!
-//! A node where a project's data may not be serves none of its routes: requests pass through the router in plain text.
+//! A node barred from a project's data serves none of its routes: requests pass through the router in plain text.
 
 use std::{
     collections::BTreeSet,
@@ -30,8 +30,8 @@ use scp_state::{State, apps::AppRecord, feasibility};
 
 use crate::network;
 
-/// The router's health check for an application's instances. An instance's own node checks it too, but cannot
-/// report the result while that node's disk hangs.
+/// The router's own health check for an application's instances. It is needed although each instance's node
+/// checks it too, because a node whose disk hangs cannot report the result.
 fn app_check(state: &State, app: AppRecord<'_>, program: &Program) -> Check {
     let Some(path) = program.health_path() else { return Check::Connect };
     Check::Responds { host: state.health_check_host(&app.spec.site), path: path.replace(' ', "%20") }
@@ -136,7 +136,7 @@ impl Builder<'_> {
         let serving = serving(app);
         let web = app.status.instances.iter().filter(|(_, instance)| instance.is_web());
         let placed = web.filter_map(|(epoch, it)| backend(*epoch, it.node, !serving.contains(epoch)));
-        // An evicted instance stays in the pool so that it can finish its requests, unless its node is down.
+        // Keep an evicted instance among the router's backends so that it can finish its requests, unless its node is down.
         let unit = |epoch| Unit::Instance(InstanceKey { app: id, epoch: Epoch(epoch) });
         let evicted =
             state.derived.evictions_of.range((unit(0), NodeId(0))..=(unit(u64::MAX), NodeId(u64::MAX)));
@@ -251,7 +251,8 @@ impl Builder<'_> {
         let Some(router) = network::router_of(state, network) else { return };
         let pool = format!("iscsi-{volume}");
         let target = state.grant(Unit::Head(volume), me).and_then(|epoch| {
-            // tgtd listens at the portal's own address, because discovery returns the address of its socket.
+            // In its namespace, tgtd listens on the export's public address, because iSCSI discovery tells
+            // initiators to connect to tgtd's listening address.
             let (namespace, address) = (target_namespace(volume), (export.address?, ISCSI_PORT).into());
             let (id, place) = (format!("{pool}-{}", epoch.0), self.place(me)?);
             Some(Backend { id, place, namespace, address, is_draining: false })
@@ -262,7 +263,8 @@ impl Builder<'_> {
     }
 
     fn certificates(&mut self) {
-        // ACME validates the console's name at the HTTP port, also in a city without applications.
+        // The web console's ACME certificate is validated over HTTP, so the router must listen even if the
+        // city has no applications.
         if let Some((_, console)) = self.state.console_certificate().filter(|(_, it)| it.is_acme) {
             self.routing.http = Some(everywhere(self.state.app_settings().http_port));
             self.routing.challenges.extend(console.challenge.clone());

@@ -44,7 +44,7 @@ pub(crate) enum Intent {
     Restart,
     /// The hypervisor paused the VM. Try to resume it.
     Resume,
-    /// The VM runs; only its record is older than the spec.
+    /// The VM needs no start, but its changed spec must be passed to the driver.
     Refresh,
     Reboot,
     /// Power the VM off: the first half of a hard reboot, or of a reboot that changes its hardware.
@@ -102,7 +102,7 @@ pub(crate) struct Parts {
     pub(crate) root: Root,
     /// The disk file that the VM's root volume was created from, if any.
     pub(crate) began_as: Option<FileDisk>,
-    /// The root volume existed before the VM, and may have served another VM.
+    /// Whether the VM boots from a pre-existing volume, which another VM may have used.
     pub(crate) has_boot_volume: bool,
     pub(crate) volumes: Vec<VolumeDisk>,
     pub(crate) cards: Vec<Card>,
@@ -125,8 +125,8 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
         devices,
     } = parts;
     let spec = &vm.spec;
-    // Use the VM's id as the instance id, so that the guest runs its first-boot steps again whenever another
-    // VM boots from the volume.
+    // For a pre-existing boot volume, use the VM's id as the cloud-init instance id, so that the first-boot
+    // steps run again whenever another VM boots from the volume.
     let instance_id =
         if has_boot_volume { vm.id.to_string() } else { instance_id(vm.id, epoch, &root, began_as) };
     EnsureVm {
@@ -155,8 +155,8 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
     }
 }
 
-/// Returns the instance id that the guest sees. It depends on the disk, so that a guest with a new disk runs
-/// its first-boot steps again. A local disk is new on every node.
+/// Returns the cloud-init instance id. It changes with the root disk, so that a guest with a new disk runs
+/// its first-boot steps again. A local disk is recreated whenever the VM moves to another node.
 fn instance_id(vm: VmId, epoch: Epoch, root: &Root, began_as: Option<FileDisk>) -> String {
     match (root, began_as) {
         (Root::Local(_), _) => format!("{vm}-{}", epoch.0),
@@ -180,7 +180,8 @@ pub(crate) fn stop(state: &State, vm: &Vm, epoch: Epoch) -> Op {
 pub(crate) fn power_off(state: &State, vm: &Vm, epoch: Epoch) -> Op {
     match vm.control.task == Some(VmTask::HardReboot) {
         true => Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0 },
-        // The instance keeps its generation until it starts with the new hardware.
+        // Pass generation 0 to leave the VM's recorded generation unchanged. The new spec counts as applied
+        // only once the VM starts with the new hardware.
         false => Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: grace_ms(state, vm) },
     }
 }

@@ -1,4 +1,4 @@
-//! Reconciles the VMs placed on this node: executes each intent and reports each phase.
+//! Reconciles the VMs placed on this node: issues the ops that each needs, and reports its phase.
 
 use scp_model::{
     Epoch, ImageId, Op, Report, Subject, Unit,
@@ -71,7 +71,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether the VM was handed over to this node, and has not been resumed yet.
+    /// Whether a live migration has handed the VM over to this node, and the VM has not been resumed yet.
     fn is_arriving(&self, vm: &Vm) -> bool {
         vm.is_resuming() && self.memory.vms.get(&vm.id).is_none_or(|memory| !memory.is_ensured)
     }
@@ -100,7 +100,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Requests the ops that the intent needs. Returns what the VM is waiting for, if anything.
+    /// Issues the ops for the action that was chosen for the VM. Returns what the VM is waiting for, if anything.
     fn carry_out(&mut self, here: &Here<'a>) -> Option<String> {
         match here.intent {
             Intent::Rest | Intent::Leave | Intent::TellShutdown => None,
@@ -141,14 +141,14 @@ impl<'a> Round<'a> {
         if self.is_removing(Unit::Vm(here.vm.id)) {
             return Some("waits until its earlier instance here is removed".into());
         }
-        // A VM that has migrated in is paused and its clients are waiting, so resume it without the usual
-        // holds. Its heads queue its I/O requests until they are ready.
+        // A VM that has just migrated here is paused and its clients are waiting, so resume it even while
+        // other starts on this node are blocked. Its volume heads queue its I/O until they are ready.
         let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
         if let Some(hold) = self.hold.filter(|_| !is_urgent) {
             return Some(hold.into());
         }
-        // Keep the CPU model of a running guest, because its next start must find the model that its record
-        // names.
+        // Keep the CPU model of a running guest, so that the VM's definition still matches the driver's
+        // record of it at the next start.
         let running = here.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
         let cpu = running.and_then(|fact| self.cpu_of(here.vm, fact)).or_else(|| self.cpu_to_start());
         let parts = match self.parts(here.vm, cpu) {
@@ -244,13 +244,14 @@ impl<'a> Round<'a> {
         let (phase, message) = self.phase(here);
         let message = message.map(report::message);
         let failures = self.memory.vms.get(&vm.id).map_or(0, |memory| memory.failures);
-        // The driver records the reboot first, but the guest may take minutes to stop and is observed as
-        // running meanwhile. The reboot is therefore not over until the op ends.
+        // Do not report a reboot as applied until its op has ended. The driver records the reboot first, and
+        // the guest may then keep running for minutes while it shuts down.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
         let status = &vm.status;
         let observed_generation = match observed_generation(here) {
             _ if is_rebooting => status.observed_generation,
-            // A requested start is not over until the guest runs. Otherwise the VM would count as down.
+            // Do not report a requested start as applied until the guest runs. Otherwise a VM that is still
+            // starting would count as down.
             seen if phase == VmPhase::Starting => seen.min(status.observed_generation),
             seen => seen,
         };
@@ -272,8 +273,8 @@ impl<'a> Round<'a> {
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
                 Power::Running => {
-                    // A guest can be observed as running before its start op has finished and cleared the
-                    // earlier forced stop, so ignore that flag meanwhile.
+                    // Ignore the "forced off" flag of the previous stop while a start op is in progress. The
+                    // guest can be observed as running before that op has cleared the flag.
                     let is_started = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
                     let forced = !is_started && self.memory.forced.contains(&(here.vm.id, here.epoch));
                     (
@@ -302,8 +303,8 @@ impl<'a> Round<'a> {
                 let pause = || "exited unexpectedly; it is restarted with backoff".to_owned();
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
-            // A guest starts paused until it is connected, and is briefly paused when a disk grows or is
-            // reopened. An observation of that moment can arrive after the op has ended.
+            // This pause is not an error. The driver pauses a guest during its start until it is connected, and while a
+            // disk grows or is reopened. An observation of such a pause can arrive after the op has ended.
             Intent::Resume if starting || here.fact.is_some_and(|fact| fact.is_held) => {
                 match here.vm.status.phase {
                     VmPhase::Running => (VmPhase::Running, failure),

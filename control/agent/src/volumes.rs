@@ -45,7 +45,8 @@ impl Round<'_> {
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let replica = status.replicas.get(&self.me);
         let Some(replica) = replica.filter(|replica| self.state.is_there(self.me, replica)) else { return };
-        // A replica whose process has not been started since a reboot has not been checked yet.
+        // A replica is checked for defects when its process starts. If it is neither running nor known to be
+        // defective, as after a reboot, there is no result to report yet.
         let checked = fact.filter(|fact| fact.is_running || fact.defect.is_some());
         if let Some(defect) = checked.map(|fact| fact.defect).filter(|defect| *defect != replica.defect)
             && replica.is_in_sync
@@ -65,7 +66,8 @@ impl Round<'_> {
         {
             self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
         }
-        // Damage may be in the base image, whose repair needs an intact copy on this node.
+        // The damaged blocks may belong to the volume's base image. Repairing those needs an intact copy of
+        // the image on this node.
         let is_damaged = replica.storage.damaged_blocks > 0;
         self.images_needed.extend(self.state.base_image_of(id).filter(|_| is_damaged));
         let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
@@ -105,10 +107,11 @@ impl Round<'_> {
         self.ask(Op::EnsureReplica(Box::new(order)));
     }
 
-    /// Replicas are converted in the order of their nodes, and only while all of them are in sync and intact.
+    /// Returns the desired file format and maintenance work for this node's replica. A volume's replicas are
+    /// converted one at a time, in node id order, and only while all are in sync and undamaged.
     fn storage_order(&self, id: ResourceId, volume: &Volume, status: &VolumeStatus) -> StorageOrder {
         let format = match self.state.key_of_volume(id) {
-            // Release 0.2 could not open another format after a downgrade.
+            // Keep qcow2 while a downgrade to release 0.2 is possible, because that release cannot open other formats.
             _ if self.state.level < Level::THIRD => ReplicaFormat::Qcow2,
             Some(_) => ReplicaFormat::Encrypted,
             None => ReplicaFormat::Plain,
@@ -208,7 +211,8 @@ fn is_known(sync: &HeadSync, status: &VolumeStatus) -> bool {
     let is_level = |node: &NodeId| status.replicas.get(node).is_none_or(|replica| replica.is_in_sync);
     let mut in_sync = status.in_sync();
     let lost = status.in_sync().filter(|node| sync.lost.contains(node)).count();
-    // If all in-sync replicas are lost, there is none to continue with, and the head waits.
+    // Reporting unreachable replicas changes the state only if another in-sync replica remains. Otherwise the
+    // head has to wait for them.
     let goes_on = in_sync.any(|node| !sync.lost.contains(&node));
     sync.level.iter().all(is_level) && (lost == 0 || !goes_on)
 }

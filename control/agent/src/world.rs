@@ -21,14 +21,14 @@ pub(crate) struct World {
     pub(crate) complete: bool,
     /// Number of complete observations so far.
     pub(crate) observations: u64,
-    /// VM instances. A VM has two only if a driver kept an old one next to a new one.
+    /// Observed VMs, by id and epoch. A VM has two entries only if the driver still has it from an earlier placement too.
     pub(crate) vms: BTreeMap<(VmId, Epoch), VmFact>,
     pub(crate) replicas: BTreeMap<(ResourceId, Epoch), ReplicaFact>,
     pub(crate) heads: BTreeMap<(ResourceId, Epoch), HeadFact>,
     pub(crate) members: BTreeMap<(ResourceId, Epoch), MemberFact>,
     pub(crate) instances: BTreeMap<InstanceKey, InstanceRun>,
-    /// Build results that were stored as images. Observations do not include them, so they are stored again
-    /// after a restart.
+    /// Build results that were stored as images. Drivers do not report them in observations, so after `scpd`
+    /// restarts the agent has them stored again.
     pub(crate) builds: BTreeMap<InstanceKey, ImageContent>,
     pub(crate) app_support: AppSupport,
     pub(crate) engines: BTreeMap<Engine, String>,
@@ -40,7 +40,7 @@ pub(crate) struct World {
     /// Digests from the last observation. An image that was fetched since then has no entry.
     pub(crate) image_digests: BTreeMap<ImageId, scp_model::Digest>,
     pub(crate) orphans: BTreeSet<Orphan>,
-    /// Progress of migrations. An observation can be older than an event, so it does not clear this map.
+    /// Progress of live migrations. A full observation does not clear this map, because it may predate the latest progress event.
     pub(crate) migrations: BTreeMap<(VmId, Epoch), MigrationRun>,
     pub(crate) processor: Option<Processor>,
     removed: BTreeMap<Unit, Removed>,
@@ -52,7 +52,7 @@ pub(crate) struct World {
 struct Removed {
     /// Nothing of the unit remains at or below this epoch.
     up_to: Epoch,
-    /// Whether a later full observation did not show the unit either, so that no late events can follow.
+    /// Whether a later full observation confirmed that the unit is gone. After that, no delayed events about it can arrive.
     confirmed: bool,
 }
 

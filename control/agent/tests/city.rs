@@ -253,8 +253,8 @@ proptest! {
     }
 }
 
-/// The story of the demo: a server dies, its VM runs elsewhere within the time allowed, the server
-/// comes back, and nothing runs twice.
+/// The demo's scenario: a server fails, its VM restarts elsewhere in time, and after the server returns the
+/// VM runs only once.
 #[test]
 fn a_vm_of_a_lost_node_runs_elsewhere_within_five_seconds_and_never_twice_in_the_end() {
     let mut city = ControlPlane::new();

@@ -105,8 +105,8 @@ struct Life {
     under_way: Vec<Op>,
     /// The copy of the state that the agent sees while it is behind.
     behind: Option<State>,
-    /// When the agent first saw each VM's eviction. The agent may forget this on a restart, which only makes
-    /// it more careful.
+    /// When the agent first saw each VM's eviction. A restarted agent forgets these times, which is safe: it
+    /// only blocks other starts for longer.
     evicted_since: BTreeMap<VmId, Timestamp>,
 }
 
@@ -114,7 +114,7 @@ fn orphan() -> Orphan {
     Orphan { name: "win95".into(), detail: "somebody's own".into() }
 }
 
-/// An instance that has the platform's mark but is unknown to the state.
+/// An orphan: a VM that is tagged as the platform's but is unknown to the state.
 fn stranger() -> Instance {
     let fact = VmFact::new(VmId::from_u128(666), Epoch(2), 1, RunState::Running);
     Instance { fact, image: None, starts: 1 }
@@ -206,7 +206,7 @@ impl Life {
         self.lead(Command::EvacuateVm(EvacuateVm { vm: self.id(at), epoch: placement.epoch }));
         self.bind(at);
         self.lead(Command::MarkNodeUp(MarkNodeUp { node: placement.node }));
-        // The other node has nothing to remove in this test.
+        // `n2` has no agent or real VMs in this test, so confirm its evictions immediately.
         let gone = self.town.state.evictions_on(self.town.node("n2"));
         let gone =
             gone.map(|eviction| Report::UnitGone { unit: eviction.unit, epoch: eviction.epoch }).collect();

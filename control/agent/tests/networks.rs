@@ -66,7 +66,8 @@ fn entrance(town: &Town) -> &'static str {
     let routers = routers(town);
     let answering: Vec<_> = routers.iter().filter(|(_, router)| !router.floating.is_empty()).collect();
     let [(name, _)] = answering[..] else { panic!("{} nodes answer for the address", answering.len()) };
-    // The VM's node must send replies through the entrance, unless it is the entrance itself.
+    // The VM's node must send replies through the node that answers for the floating IP (the entrance),
+    // unless it is that node itself.
     let (_, of_vm) = routers.iter().find(|(name, _)| *name == "n1").expect("the VM's node has its router");
     let back = of_vm.entrance.as_ref().map(|entrance| entrance.node);
     let node = &town.state.nodes[&town.node(name)];
@@ -94,7 +95,8 @@ fn addresses_leave_a_dead_uplink_only_for_one_that_works() {
         town.report(node, vec![Report::Uplinks([(ResourceId::from_u128(1), state)].into())]);
     };
     let first = entrance(&town);
-    // The gateway fails and returns, and the nodes notice it one after the other.
+    // The external gateway fails and recovers, and the nodes report that one after another. The floating IP
+    // must stay on the same node throughout.
     use UplinkState::{GatewaySilent, Uncertain, Working};
     for state in [Working, Uncertain, GatewaySilent, Uncertain, Working] {
         for node in NODES {

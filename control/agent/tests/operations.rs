@@ -34,7 +34,7 @@ fn town() -> Town {
     town
 }
 
-/// Runs the scheduler, and returns whether n2 has lost the operation.
+/// Runs the scheduler, and returns whether it has replaced `n2` as the operation's runner.
 fn is_replaced(town: &mut Town) -> bool {
     town.schedule(town.node("n1"));
     town.state.operations.running[&OPERATION].runner != town.node("n2")

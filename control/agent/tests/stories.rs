@@ -44,7 +44,7 @@ use scp_state::State;
 use server::Server;
 use town::{Town, VmShape};
 
-/// Maximum number of plans. A script that still has work after them is in a loop.
+/// Maximum number of planning rounds. An agent that still has work after that many is assumed to be in an endless loop.
 const PLANS_MAX: usize = 30;
 
 struct Story {
@@ -322,7 +322,8 @@ impl Story {
         }
     }
 
-    /// Describes an epoch as granted or not, because its log index would mean nothing in the output.
+    /// Describes whether an epoch is that of the VM's current placement. The raw Raft index would be
+    /// meaningless in the expected output.
     fn grant(&self, vm: VmId, epoch: Epoch) -> &'static str {
         let placement = self.town.state.compute.vms.get(&vm).and_then(|vm| vm.placement);
         match placement.is_some_and(|placement| placement.epoch == epoch) {

@@ -112,7 +112,7 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     assert!(matches!(remove, Op::RemoveVm { .. }) && !closes(&ops, root), "{ops:?}");
     agent.finished(remove, Ok(vec![Fact::VmGone { vm: WEB }]), town.now);
 
-    // A pending update of the other guest must not keep `web`'s volumes open on this node.
+    // A pending update of the VM `other` must not delay closing the volumes of `web`.
     let ops = plan(&mut agent, &town);
     assert!(closes(&ops, root) && closes(&ops, DATA), "{ops:?}");
 }
@@ -243,7 +243,7 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
             _ => None,
         })
     };
-    // The first observation may have begun before the disk was added.
+    // One observation without the disk is not conclusive, because it may have begun before the disk was added.
     agent.observed(observed(&town, 0));
     assert_eq!(told(&mut agent, &town), None);
     agent.observed(observed(&town, 0));
@@ -260,7 +260,8 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
     assert_eq!(told(&mut agent, &town), Some([].into()));
 }
 
-/// A node that is down may have lost only `scpd`, so moving the guest could make it run twice.
+/// A node can be marked down because only `scpd` has died, while its guests still run. Starting the VM
+/// elsewhere could then make it run twice.
 #[test]
 fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
     for is_down in [false, true] {

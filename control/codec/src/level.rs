@@ -15,8 +15,8 @@ use crate::since::MARKER;
 /// Function that returns the format level of an enum variant, given the enum's name and the variant's index.
 pub type VariantLevel = fn(&str, u32) -> u32;
 
-/// The highest level among the enum variants and the [added fields](crate::Since) that a value uses; 0 if it uses none.
-/// A value that cannot be encoded needs `u32::MAX`.
+/// Returns the format level needed to store a value: the highest level among the enum variants and [added fields](crate::Since)
+/// that it uses, or 0 if there are none. Returns `u32::MAX` if the value cannot be encoded.
 pub fn level_of(value: &impl Serialize, variant_level: VariantLevel) -> u32 {
     let mut probe = Probe { level: 0, variant_level };
     value.serialize(&mut probe).map_or(u32::MAX, |()| probe.level)
@@ -37,7 +37,7 @@ impl Probe {
 
 type Text = &'static str;
 
-/// Methods whose arguments do not affect the level.
+/// Implements the serializer methods for values that do not affect the required format level.
 macro_rules! ignored {
     ($($method:ident($($argument:ty),*) -> $result:ty = |$probe:ident| $value:expr;)*) => {$(
         fn $method(self, $(_: $argument),*) -> Result<$result, fmt::Error> {

@@ -29,7 +29,7 @@ pub use self::{
 /// Size of the frame header: version, length and checksum.
 pub const HEADER_BYTES: usize = 10;
 
-/// Size of the prefix of a payload that carries only its version ([`to_versioned`]).
+/// Size of the version prefix that [`to_versioned`] writes before a payload.
 pub const VERSION_BYTES: usize = 2;
 
 /// The largest payload of one frame. Snapshots and images travel as many frames; the largest single

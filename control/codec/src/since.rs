@@ -26,10 +26,11 @@ use crate::CodecError;
 /// Marks a field that is stored from format level `LEVEL` on: `#[serde(default, with = "Since::<3>")]`.
 pub struct Since<const LEVEL: u32>;
 
-/// The enum name under which [`crate::level_of`] sees an added field. The variant's index is the level.
+/// An added field presents itself to [`crate::level_of`] as a variant of a fake enum with this name. The
+/// variant's index is the field's format level.
 pub(crate) const MARKER: &str = "$since";
 
-/// An added field that is not at its default.
+/// An entry of the payload's trailer: a field that was added after its type was released, and has a non-default value.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Field {
     level: u32,
@@ -37,7 +38,7 @@ pub(crate) struct Field {
     payload: Vec<u8>,
 }
 
-/// The added fields of one payload.
+/// The fields that were added to released types, which are encoded at the end of a payload.
 #[derive(Default)]
 struct Trailer {
     /// For each format level, how many added fields have been encoded or decoded so far.
@@ -59,7 +60,8 @@ impl Trailer {
         }
     }
 
-    /// The payload of the next field of this level, unless that field is at its default.
+    /// Takes the encoded value of this format level's next added field from the trailer. Returns `None` if
+    /// the field was omitted because it has its default value.
     fn take(&mut self, level: u32) -> Option<Vec<u8>> {
         let ordinal = self.next_ordinal(level);
         self.fields.front().filter(|field| (field.level, field.ordinal) == (level, ordinal))?;
@@ -71,7 +73,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Trailer>> = const { RefCell::new(None) };
 }
 
-/// Restores the trailer of the enclosing payload, also after a panic.
+/// Guard for encoding or decoding a nested payload. On drop, even in a panic, it restores the outer payload's
+/// thread-local trailer.
 struct Enclosing(Option<Trailer>);
 
 impl Drop for Enclosing {

@@ -17,8 +17,8 @@ pub struct Alert {
     /// The mail server to send through, as `smtp://…` or `smtps://…`; `None` uses the sending server's own
     /// `sendmail`.
     pub relay: Option<String>,
-    /// The warnings, by id, that were sent to this address and not yet reported as resolved. They are in the
-    /// state so that another sending node neither repeats nor forgets any.
+    /// The warnings, by id, that were sent to this address and not yet reported as resolved. They are
+    /// replicated so that a node that takes over sending alerts neither repeats nor forgets any.
     pub told: BTreeMap<String, Told>,
 }
 

@@ -27,7 +27,7 @@ pub struct Annotations {
     pub tags: BTreeSet<String>,
     /// Descriptive fields of OpenStack's API, such as an image's container format.
     pub attributes: BTreeMap<String, String>,
-    /// Known if a user created the object together with its annotations.
+    /// The user who created the object. Recorded only if the creating command included annotations.
     pub creator: Option<UserId>,
     /// The time of the object's last event.
     pub changed_at: Timestamp,
@@ -83,7 +83,7 @@ pub struct AnnotationChange {
     pub metadata: BTreeMap<String, Option<String>>,
     /// Removes all tags before `tags` is applied.
     pub clears_tags: bool,
-    /// Whether the object is to have each tag.
+    /// Tags to add (`true`) or remove (`false`).
     pub tags: BTreeMap<String, bool>,
     /// `None` removes an attribute.
     pub attributes: BTreeMap<String, Option<String>>,

@@ -20,10 +20,10 @@ const HOUR_MS: u64 = 3600 * 1000;
 pub const REQUEST_MS: u64 = 7 * 24 * HOUR_MS;
 /// Lifetime of a single-use approval: one given in the evening can be used on the next day.
 pub const SINGLE_USE_MS: u64 = 24 * HOUR_MS;
-/// Duration of an approved access, half a working day. It is also the longest emergency access.
+/// How long an approved access to a project lasts: half a working day. Also the maximum duration of an emergency access.
 pub const ACCESS_MS: u64 = 4 * HOUR_MS;
-/// Delay after which root on a server can change an approval rule without its approvers, in case they are no
-/// longer available.
+/// Delay after which a server's root user can change an approval rule without its approvers, in case they are
+/// unavailable.
 pub const NOTICE_MS: u64 = REQUEST_MS;
 /// How long an emergency access is reported if no approver acknowledges it.
 pub const EMERGENCY_REPORTED_MS: u64 = 30 * 24 * HOUR_MS;
@@ -62,7 +62,7 @@ impl Guarded {
 /// One action that needs approval. An approval covers only a command whose `ApprovalNeed` is equal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalNeed {
-    /// The project whose rule applies; `None` for the city's rule.
+    /// The project whose two-person rule applies; `None` for the city-wide rule.
     pub rule: Option<ProjectId>,
     /// The project that the action concerns.
     pub project: Option<ProjectId>,
@@ -88,9 +88,9 @@ pub struct Approval {
     pub requester: Option<UserId>,
     pub reason: String,
     pub requested_at: Timestamp,
-    /// The approvers who have agreed. A requester who is an approver is the first.
+    /// The approvers who have agreed. A requester who is also an approver counts as having agreed.
     pub agreed: BTreeSet<UserId>,
-    /// `None` while the request waits for approvers.
+    /// When the approval becomes valid; `None` while the request waits for approvers.
     pub valid_from: Option<Timestamp>,
     pub expires_at: Timestamp,
     pub is_emergency: bool,
@@ -101,7 +101,7 @@ impl Approval {
         self.valid_from.is_some_and(|from| from <= now) && now < self.expires_at
     }
 
-    /// Whether the approval is still listed. An emergency access is also reported after its end.
+    /// Whether the approval still appears in lists. An emergency access remains listed for a while after it has ended.
     pub fn is_listed(&self, now: Timestamp) -> bool {
         match self.is_emergency {
             true => now.since_ms(self.requested_at) < EMERGENCY_REPORTED_MS,
@@ -112,7 +112,7 @@ impl Approval {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApprovalEvent {
-    /// The rule was set. With zero approvers, it is off.
+    /// The two-person rule was set. Zero approvers means that it was switched off.
     RuleSet {
         approvers: u64,
     },

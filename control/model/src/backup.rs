@@ -31,17 +31,17 @@ pub struct BackupSchedule {
     /// Number of hours, days or weeks whose last backup is retained.
     pub keep: u16,
     pub folder: String,
-    /// The repository's id. It lets a server tell the backup folder from an empty folder at the same path.
+    /// The restic repository's id. It lets a server distinguish the real backup folder from an empty folder at the same path.
     pub repository: Digest,
-    /// The key that opens the repository. Users have a passphrase of their own, which the city does not know.
-    /// Empty if `wrapped_key` is set.
+    /// The city's key for the restic repository; empty if `wrapped_key` is set. Users open the repository
+    /// with a separate passphrase, which the city does not know.
     pub key: String,
     /// When an unscheduled backup was last requested.
     pub asked_at: Option<Timestamp>,
-    /// This field and the following ones are written by the servers.
+    /// The backup run in progress, if any. This field and `volumes` are status, which the servers write.
     pub run: Option<BackupRun>,
     pub volumes: BTreeMap<ResourceId, VolumeBackups>,
-    /// If `volume` is set, the other volumes of that volume's VM are saved too.
+    /// Whether to also back up the other volumes of the VM that `volume` is attached to.
     #[serde(default, with = "Since::<3>")]
     pub has_all_disks: bool,
     /// `key`, wrapped with the key of the schedule's project.
@@ -107,7 +107,7 @@ pub struct BackupFailure {
 impl BackupSchedule {
     /// The most recent time at which a backup was scheduled.
     pub fn last_turn(&self, now: Timestamp) -> Timestamp {
-        // The first day of the epoch was a Thursday.
+        // Offset of the first Monday after the Unix epoch, which was a Thursday.
         const MONDAY_MS: u64 = 4 * 24 * 60 * MINUTE_MS;
         let first = MONDAY_MS + u64::from(self.at_minute) * MINUTE_MS;
         let turn = first + now.0.saturating_sub(first) / self.every.ms() * self.every.ms();
@@ -153,7 +153,7 @@ pub struct SavedVolume {
     pub name: Name,
     pub at: Timestamp,
     pub size_bytes: u64,
-    /// A VM booted from the volume.
+    /// Whether the volume was a VM's boot disk.
     pub boots: bool,
     #[serde(default, with = "Since::<3>")]
     pub set: Option<BackupSet>,
@@ -171,7 +171,7 @@ impl SavedVolume {
 pub struct BackupSet {
     pub vm: VmId,
     pub consistency: SnapshotConsistency,
-    /// How many volumes the VM had. A set with fewer backups is incomplete.
+    /// Number of volumes that the VM had. If fewer were saved, the VM's backup is incomplete.
     pub disks: u64,
 }
 

@@ -22,7 +22,7 @@ pub const MINUTE_MS: u64 = 60_000;
 pub const HOUR_MS: u64 = 60 * MINUTE_MS;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
 pub const WEEK_MS: u64 = 7 * DAY_MS;
-/// The epoch began on a Thursday.
+/// Time from the preceding Monday to the Unix epoch, which was a Thursday.
 const EPOCH_AFTER_MONDAY_MS: u64 = 3 * DAY_MS;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,13 +30,13 @@ pub struct BackupTarget {
     pub access: TargetAccess,
     pub settings: TargetSettings,
     pub added_at: Timestamp,
-    /// When a backup run was last requested. The request counts as a scheduled backup time.
+    /// When a backup run was last requested manually. Like a scheduled time, it makes a backup of everything due.
     pub requested_at: Timestamp,
-    /// The Raft index at which a project that the target excludes was last deleted. The audit log may name
-    /// that project up to this index, so the target must not get those entries.
+    /// Audit log entries up to this Raft index are not backed up to this target, because they may name a
+    /// deleted project that the target excludes. It is the index of the last such deletion.
     pub audit_withheld_through: u64,
-    /// The Raft index of a rotation after which the city's state is due once, even under an old key, so that
-    /// the new recovery code opens this target.
+    /// The Raft index at which the recovery code was replaced. The city's state must be backed up once after
+    /// it, even if the target still uses an old key, so that the new code opens this target.
     pub state_due_from: u64,
     pub locks: TargetLocks,
     /// Each node's ability to reach the target. A node without an entry has not tried yet.
@@ -54,12 +54,14 @@ pub struct TargetLocks {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetAccess {
     pub location: TargetLocation,
-    /// [`TargetCredentials`] as JSON, sealed with the city's key.
+    /// [`TargetCredentials`] as JSON, encrypted with the city's key.
     pub credentials: String,
-    /// Distinguishes the target from an empty mount point, and from another target at the same URL.
+    /// An id that is also stored at the target's location. It distinguishes the target from an empty mount
+    /// point, and from another target at the same URL.
     pub identity: String,
     pub protection: TargetProtection,
-    /// The [rotation](crate::keys) of its repositories' passwords. restic cannot change a repository's master key.
+    /// The [key rotation](crate::keys) from which the target's repository passwords are derived. It stays
+    /// fixed, because restic cannot change a repository's master key.
     pub rotation: u64,
 }
 
@@ -77,7 +79,7 @@ pub enum TargetProtection {
 pub struct TargetSettings {
     /// The target's country. If `None` (unknown), projects with a residency policy are left out.
     pub country: Option<Country>,
-    /// Only projects whose most sensitive class is one of these are sent.
+    /// A project is backed up to this target only if its most sensitive data class is in this set.
     pub classes: BTreeSet<DataClass>,
     pub every_s: u64,
     /// One of the scheduled backup times, in minutes after Monday 00:00 UTC.
@@ -85,7 +87,8 @@ pub struct TargetSettings {
     pub retention: BackupRetention,
     /// While paused, the city reads the target but writes nothing to it.
     pub is_paused: bool,
-    /// Backups continue although a replaced recovery code opens them. Each rotation resets this.
+    /// Whether backups to this target continue although a previous recovery code can decrypt them. Reset
+    /// whenever the recovery code is replaced.
     pub accepts_old_key: bool,
 }
 
@@ -146,10 +149,10 @@ pub struct TargetFault {
     pub why: String,
 }
 
-/// Kinds of fault, ordered by how much they reveal about the target itself.
+/// Why a node cannot use a backup target. Ordered from problems of the node to problems of the target itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TargetFaultKind {
-    /// The node lacks the city's secret.
+    /// The node has not unlocked the city's encryption secret.
     NodeLocked,
     /// The node cannot reach the target. Includes a refused login, and a location that lacks the target's
     /// identity marker.
@@ -158,20 +161,21 @@ pub enum TargetFaultKind {
     Full,
 }
 
-/// The cities that this one was rebuilt from.
+/// The history of a city that was rebuilt from backups: its predecessor cities, and the progress of its recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CityLineage {
     /// Ancestor cities, oldest first.
     pub ancestors: Vec<AncestorCity>,
     /// The target from which the lost objects have yet to be restored.
     pub recovery: Option<Name>,
-    /// The recovery starts when this many servers are ready.
+    /// Number of servers that must have joined and added their disks before the lost data is restored.
     pub servers_needed: u8,
     /// The servers that have joined and added their disks.
     pub servers_ready: BTreeSet<NodeId>,
-    /// Lost volumes and databases that had no data in the restored state.
+    /// Lost volumes and databases that were still empty according to the restored city state.
     pub unwritten: BTreeSet<ResourceKey>,
-    /// The original city may be alive, so this one writes no backups, sends no alerts and orders no certificates.
+    /// Whether this city was rebuilt as a disaster recovery drill. The original may still be running, so this
+    /// city writes no backups, sends no alerts and orders no certificates.
     pub is_rehearsal: bool,
 }
 
@@ -190,20 +194,22 @@ pub struct RecoveryChoice {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AncestorCity {
     pub city: CityId,
-    /// The time of the state that was restored.
+    /// When the restored backup of the city's state was made.
     pub state_at: Timestamp,
-    /// The target that had the state; `None` if the state came from a file.
+    /// The backup target from which the city's state was restored; `None` if it came from a file.
     pub target: Option<Name>,
-    /// The time that the administrator chose. Later backups of that city are restored only on request.
+    /// The point in time that the administrator chose for the rebuild. The ancestor city's later backups are
+    /// restored only on explicit request.
     pub restored_to: Option<Timestamp>,
-    /// Data that a target received after this time, by its own clock, may be forged.
+    /// Backups that reached a target after this time, by the target's clock, may have been forged by an intruder.
     pub trusted_until: Option<Timestamp>,
     pub rebuilt_at: Timestamp,
 }
 
 impl CityLineage {
-    /// For a backup made by another city, the latest arrival time at the target that is trusted. The limit
-    /// also covers earlier and unknown cities, because an intruder can put any city's id into a backup.
+    /// Returns the time after which backups that claim to come from `city` are not trusted, judged by their
+    /// arrival at the target. An ancestor's limit also applies to earlier and unknown cities, because an
+    /// intruder can put any city's id into a backup.
     pub fn trusted_until(&self, city: CityId) -> Option<Timestamp> {
         let first = self.ancestors.iter().position(|it| it.city == city).unwrap_or(0);
         self.ancestors.iter().skip(first).filter_map(|it| it.trusted_until).min()

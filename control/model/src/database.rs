@@ -33,7 +33,7 @@ use crate::{
     root::{Recipe, Software},
 };
 
-/// Enough members for a database to lose one and still commit durably.
+/// Maximum number of members. With three, a database can lose one and still commit each transaction on two servers.
 pub const MEMBERS_MAX: u8 = 3;
 /// Maximum number of users, and of logical databases, in one database.
 pub const NAMES_MAX: usize = 100;
@@ -72,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// The major version. Versions with the same major version read each other's data.
+    /// Extracts the major version from a version string. Engines with the same major version can read each other's data.
     pub fn major(self, version: &str) -> &str {
         let numbers = match self {
             Self::Postgres => 1,
@@ -81,7 +81,7 @@ impl Engine {
         version.match_indices('.').nth(numbers - 1).map_or(version, |(end, _)| &version[..end])
     }
 
-    /// The root file system recipe for a major version of this engine.
+    /// The recipe for building the root file system in which this major version of the engine runs.
     pub fn recipe(self, major: &str) -> Option<&'static Recipe> {
         Software::Engine(self).recipes().find(|recipe| recipe.version == major)
     }
@@ -104,7 +104,7 @@ impl fmt::Display for Engine {
 /// Determines when a commit is acknowledged to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Durability {
-    /// A second member must have the transaction too. While there is no second member, commits wait.
+    /// A commit is acknowledged once a replica also has the transaction. While no replica is available, commits wait.
     Replicated,
     /// Like `Replicated`, but while there is no second member, the primary alone suffices.
     Degrading,
@@ -134,7 +134,7 @@ pub struct Database {
     pub restarts: u64,
     /// Access for clients outside the project's networks; `None` if there is none.
     pub outside: Option<Outside>,
-    /// The secret from which the platform's own password and the backup key are derived; see [`Encryption`].
+    /// The secret from which the password of the platform's own database user and the backup key are derived; see [`Encryption`].
     pub secret: Digest,
     /// Requests a full backup: one is due if the last full backup is older than this time.
     pub full_after: Timestamp,
@@ -147,17 +147,17 @@ pub struct Database {
     pub settings: settings::Settings,
     #[serde(default, with = "Since::<3>")]
     pub encryption: Encryption,
-    /// The major version of the data. `None` means the version of release 0.3.
+    /// The engine's major version. `None` means the version that release 0.3 of the platform used.
     #[serde(default, with = "Since::<4>")]
     pub version: Option<String>,
     /// Former versions, oldest first.
     #[serde(default, with = "Since::<4>")]
     pub former_versions: Vec<FormerVersion>,
-    /// When the database was last restored in place; 0 if never. Earlier backup files belong to another
-    /// history.
+    /// When the database was last restored in place; 0 if never. Older backup files belong to the timeline
+    /// that the restore replaced.
     #[serde(default, with = "Since::<4>")]
     pub restored_at: Timestamp,
-    /// The inner database that clients use by default, if it was restored from fetched files.
+    /// The default logical database for clients. Set if this database was restored from a backup target.
     #[serde(default, with = "Since::<4>")]
     pub main_schema: Option<Name>,
 }
@@ -166,13 +166,14 @@ pub struct Database {
 /// key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encryption {
-    /// `secret` alone gives the platform's password and the key of the backups.
+    /// The disks are not encrypted. The platform's database password and the backup key are derived from `secret` alone.
     #[default]
     Off,
-    /// `secret` is only a salt: password and backup key are derived with the project key.
+    /// Encrypted since its creation. The platform's database password and the backup key are derived from the
+    /// project key, with `secret` only as a salt.
     FromCreation,
-    /// Encrypted after creation. New backups need the project key; the password and older backups do not. The
-    /// leader soon changes this state to `Wrapped`.
+    /// Encrypted after its creation. New backups need the project key, but `secret` alone still yields the platform's
+    /// database password and the key of older backups. The leader soon changes this state to `Wrapped`.
     Converted,
     /// Like `Converted`, but `secret` is zeroed, and the real secret is stored here, wrapped with the project
     /// key.
@@ -185,8 +186,8 @@ impl Encryption {
     }
 }
 
-/// Splits a user's stored password verifiers. During a rotation, the former password's verifier follows after
-/// a blank.
+/// Splits a user's stored password verifiers (hashes). During a password rotation there are two, separated by
+/// a space: the new one, then the old one.
 pub fn verifiers(stored: &str) -> impl Iterator<Item = &str> {
     stored.split_whitespace()
 }
@@ -210,12 +211,12 @@ pub struct Restore {
     pub secret: Digest,
     /// Point in time to restore to; `None` restores everything that was saved.
     pub to: Option<Timestamp>,
-    /// Includes the diverged transactions that were set aside at this time.
+    /// If set, also restores the diverged transactions with this timestamp: those that only the old primary had at a failover.
     pub aside: Option<Timestamp>,
     /// Encryption of the source database.
     #[serde(default, with = "Since::<3>")]
     pub encryption: Encryption,
-    /// The source database's backup period that contains the target time.
+    /// The span of the source database's backups that contains the target time. Each major version has its own span.
     #[serde(default, with = "Since::<4>")]
     pub period: Period,
 }
@@ -229,16 +230,16 @@ pub struct Backup {
     pub until: Timestamp,
     /// Time of the last test restore; 0 if there was none.
     pub checked_at: Timestamp,
-    /// The most recent sets of diverged transactions, oldest first.
+    /// The most recent sets of transactions that only the old primary had at a failover, oldest first.
     pub aside: Vec<Aside>,
     /// Nodes that store the backups.
     pub holders: BTreeSet<NodeId>,
-    /// Size of the backups on each holder. Rounded up, so that it seldom changes.
+    /// Size of the backups on each node that stores them. It is rounded up, so that it seldom has to be reported again.
     #[serde(default, with = "Since::<3>")]
     pub size_mib: u64,
 }
 
-/// Maximum number of reported sets of diverged transactions.
+/// Maximum number of reported `Aside` entries, each a set of transactions that only the old primary had at a failover.
 pub const ASIDE_MAX: usize = 10;
 /// How far back a database can be restored.
 pub const BACKUP_RETENTION_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -331,10 +332,11 @@ pub struct DatabaseStatus {
     /// True in a switchover: the former primary stops gracefully, and the replicas follow it until it has
     /// stopped.
     pub is_planned: bool,
-    /// Index of the command that installed the current primary, or left the database without one.
+    /// The Raft index of the command that installed the current primary, or left the database without one.
     pub term: Epoch,
     pub since: Timestamp,
-    /// Index of the last membership change. A member's report is valid for the revision that it acts on.
+    /// The Raft index of the last membership change. Members include it in their reports, so that outdated
+    /// reports are recognised.
     pub revision: u64,
     /// Generation of the spec that the primary has applied.
     pub generation: u64,
@@ -345,7 +347,8 @@ pub struct DatabaseStatus {
     /// The database is in the trash and its engines are stopped, so its members use only disk space.
     #[serde(default, with = "Since::<3>")]
     pub is_dormant: bool,
-    /// Root file system revision that running members restart for. A starting member always takes the newest.
+    /// The revision of the engine's root file system to update to. Running members restart to get it; a
+    /// member that starts anyway always uses the newest revision.
     #[serde(default, with = "Since::<4>")]
     pub update_to: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
@@ -361,7 +364,7 @@ impl DatabaseStatus {
         self.upgrade.as_deref().filter(|it| it.phase.can_fail() || it.phase == UpgradePhase::Resyncing)
     }
 
-    /// Whether the primary has stopped to convert the data.
+    /// Whether the primary is stopped while an upgrade converts its data to the new major version.
     pub fn is_converting(&self) -> bool {
         self.upgrade.as_ref().is_some_and(|it| it.phase == UpgradePhase::Converting)
     }
@@ -371,7 +374,7 @@ impl DatabaseStatus {
         self.members.is_empty() && self.generation > 0
     }
 
-    /// The confirmed members. Together they have every acknowledged transaction.
+    /// The nodes of the confirmed (synchronous) replicas. Every acknowledged transaction is on at least one of them.
     pub fn confirmed(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.is_confirmed).map(|(node, _)| *node)
     }
@@ -392,8 +395,8 @@ pub struct Member {
     pub since: Timestamp,
     /// Human-readable description of what blocks the member.
     pub message: Option<String>,
-    /// The highest sequence number that the member has reported. If its data later shows a lower number, the
-    /// data is an outdated copy and is not trusted.
+    /// The highest value that the member has reported of a counter stored with its data. A lower value later
+    /// shows that the data was replaced with an outdated copy, which is not trusted.
     #[serde(default, with = "Since::<3>")]
     pub sequence: u64,
     #[serde(default, with = "Since::<3>")]
@@ -411,7 +414,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Creates an unconfirmed member in the starting phase.
+    /// Creates a member that is starting, and is not yet a synchronous replica.
     pub fn new(epoch: Epoch, since: Timestamp) -> Self {
         Self {
             epoch,
@@ -441,26 +444,27 @@ pub struct MemberHealth {
     pub oom_kills: u64,
     /// The error if a health probe's test write does not commit at the primary.
     pub write_error: Option<String>,
-    /// The database generation whose settings the member has applied, as far as a running engine can.
+    /// The generation of the database's spec whose settings the member has applied, except for those that need an engine restart.
     pub configured: u64,
     /// Some changed settings take effect only when the engine restarts.
     pub needs_restart: bool,
     /// Whether the member's disk is encrypted; also false while that is unknown.
     pub is_encrypted: bool,
-    /// The engine needs a restart, usually for an updated package, and must be a replica for that. A primary
-    /// sets this to request a switchover.
+    /// Whether the engine needs a restart, usually for an updated package. Only replicas are restarted, so on
+    /// a primary this requests a switchover.
     #[serde(default, with = "Since::<4>")]
     pub is_outdated: bool,
-    /// The revision of the root in which the engine runs; `None` if it runs on the node's packages.
+    /// The revision of the root file system in which the engine runs; `None` if it runs on the node's installed packages.
     #[serde(default, with = "Since::<4>")]
     pub root: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
     pub upgrade: Option<UpgradeReport>,
-    /// The revision that the member was told to update to, if that lacks the engine or one of the database's extensions.
+    /// A root file system revision that the member refused to update to, because it lacks the engine or one
+    /// of the database's extensions.
     #[serde(default, with = "Since::<4>")]
     pub refused_root: Option<Digest>,
-    /// The member has started from the files of a running engine. A power cut leaves those, but so does the
-    /// restore of a snapshot, so its log may lack commits that it had acknowledged.
+    /// Whether the member started from files that were not shut down cleanly. The cause may be a power cut,
+    /// but also a restored disk snapshot, so its log may lack commits that it had acknowledged.
     #[serde(default, with = "Since::<4>")]
     pub is_unverified: bool,
 }
@@ -471,7 +475,7 @@ pub enum MemberPhase {
     Starting,
     /// The member accepts writes.
     Serving,
-    /// The member replicates the primary, at most moments behind.
+    /// The member replicates from the primary, with negligible lag.
     Following,
     /// The member does not respond, or crashes repeatedly.
     Failing,

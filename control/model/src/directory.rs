@@ -1,4 +1,4 @@
-//! The directory: the objects of Keystone that an administrator registers, and that have no counterpart in the platform.
+//! The directory: OpenStack Keystone objects that an administrator registers, with no counterpart in the platform.
 //!
 //! No entry grants a permission in the city. The names of variants and fields are Keystone's, so JSON needs no translation.
 
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ProjectId, UserId};
 
-/// The id of the domain that every city has. It is built in, and not stored as a directory entry.
+/// The id of the Keystone domain that every city has. It is built in, and not stored as a directory entry.
 pub const DEFAULT_DOMAIN: &str = "default";
-/// The id of the city's own region. It is built in, and not stored as a directory entry.
+/// The id of the city's own OpenStack region. It is built in, and not stored as a directory entry.
 pub const HOME_REGION: &str = "RegionOne";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ pub struct Region {
     pub parent_region_id: Option<String>,
 }
 
-/// A service that runs elsewhere, and accepts the city's tokens.
+/// An external service in the OpenStack service catalog, which accepts the city's tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CatalogService {
@@ -118,7 +118,7 @@ pub struct CatalogEndpoint {
     pub enabled: bool,
 }
 
-/// A role that only a registered service interprets.
+/// A Keystone role that grants nothing in the city. Only external services in the OpenStack catalog interpret it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExtraRole {
@@ -132,7 +132,7 @@ pub struct Group {
     pub name: String,
     pub description: Option<String>,
     pub domain_id: String,
-    /// Text that Keystone stores and does not interpret.
+    /// A project id that is stored as opaque text, as OpenStack's Keystone does.
     pub project_id: Option<String>,
 }
 
@@ -198,7 +198,7 @@ impl fmt::Debug for Blob {
     }
 }
 
-/// An object that has to exist for as long as an entry refers to it.
+/// An object that a directory entry refers to, and that must exist for as long as the entry does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     Entry(EntryKey),

@@ -15,7 +15,7 @@ use crate::{
     iscsi::{Chap, Lun},
 };
 
-/// Minimum disk size, 10 GiB. A smaller disk would add less space than the system disk has free.
+/// Minimum size of an added disk, 10 GiB. A smaller one is not worth adding, because the system disk usually has more free space.
 pub const SIZE_MIB_MIN: u64 = 10 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub enum DiskChange {
     Back,
 }
 
-/// A disk of a server, added or not, as offered to the user for selection.
+/// A block device of a server, as listed for users who choose a disk to add. Includes disks that are already added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
     /// Device path, valid until the server's next boot.
@@ -86,15 +86,15 @@ pub enum DeviceUse {
     Volumes(DiskId),
     /// The disk is used by something other than the platform.
     Other {
-        /// Describes the use, as the end of a sentence whose subject is the disk.
+        /// Describes the disk's use, worded to follow the disk's name in a message.
         what: String,
         /// Command to run on the server to free the disk; `None` if it cannot be freed.
         empty_with: Option<String>,
     },
 }
 
-/// The SAN name used when the administrator gives none for a LUN. All such LUNs share it, because different
-/// portals or targets may well be one SAN.
+/// The SAN name for LUNs that the administrator adds without naming one. They all count as one failure
+/// domain, because different iSCSI portals or targets may belong to the same SAN.
 pub const DEFAULT_SAN: &str = "default";
 
 /// A disk that a node has to connect or create before it can be added.

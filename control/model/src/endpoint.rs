@@ -12,7 +12,7 @@ use crate::{Epoch, Name, NodeId, ResourceId, database::Engine, network::node::Ne
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
     pub databases: BTreeMap<ResourceId, Endpoint>,
-    /// All nodes that are up. They store backups.
+    /// All nodes that are up, as candidates for storing database backups.
     pub nodes: Vec<NodeAddress>,
     /// For each database, the nodes that its project's data rules bar from storing its backups.
     #[serde(default)]
@@ -22,14 +22,14 @@ pub struct Endpoints {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub engine: Engine,
-    /// The current primary's term. Clients that connected during another term are disconnected.
+    /// Identifies the current primary's tenure. When it changes, the proxy disconnects the clients that connected earlier.
     pub term: Epoch,
     /// The current primary. If `None`, new connections wait for one.
     pub primary: Option<NodeAddress>,
-    /// A primary that is handing over gracefully: it accepts no new clients, and existing ones may finish.
+    /// The old primary during a switchover. It accepts no new clients, but existing ones may finish.
     #[serde(default)]
     pub handing_over: Option<NodeAddress>,
-    /// Members that have to stop following the primary before another one is chosen.
+    /// The replicas that must stop following the primary before a new primary can be chosen.
     #[serde(default)]
     pub witnesses: Vec<NodeAddress>,
     /// Users who may log in, with their [verifiers](crate::database::verifiers).
@@ -39,8 +39,8 @@ pub struct Endpoint {
     pub replicas: Vec<NodeAddress>,
     /// The upstream member that the member on this node replicates from.
     pub follows: Option<NodeAddress>,
-    /// The tenant routers on this node through which clients reach the database, each with the database's
-    /// address in that router.
+    /// Where the proxy listens for clients: the tenant routers on this node, each with the database's address
+    /// in that router.
     pub doors: BTreeSet<(NetNumber, IpAddr)>,
 }
 

@@ -24,11 +24,11 @@ pub struct ProjectErasure {
     pub requested_by: String,
     /// The approvers of the erasure; empty without a two-person rule.
     pub approved_by: Vec<Name>,
-    /// The project's managers, who may still fetch the certificate.
+    /// The erased project's managers, who may still fetch the erasure certificate.
     pub managers: BTreeSet<UserId>,
-    /// The project's databases. Every server removes their backups, including those that it has not reported.
+    /// The erased project's databases. Every server deletes any backups of them, even backups that it never reported.
     pub databases: BTreeSet<ResourceId>,
-    /// The backup folders that were purged, by their paths and the servers that did it.
+    /// When each backup folder was purged, keyed by its path and the name of the server that purged it.
     pub folders: BTreeMap<(String, Name), Timestamp>,
     /// When the project was removed from the state, with its key.
     pub removed_at: Option<Timestamp>,

@@ -1,4 +1,4 @@
-//! Events: records of changes, named in the past tense. The state's watch ring stores them; a watcher resumes by
+//! Events: records of changes, named in the past tense. The state keeps them in a ring buffer; a watcher resumes by
 //! sequence number.
 
 use std::fmt;
@@ -185,7 +185,7 @@ pub enum EventKind {
     EvictionFulfilled {
         node: NodeId,
     },
-    /// Every server can read a newer format level, which is written from now on.
+    /// The city's data format version (level) was raised, because every server can read the newer format.
     LevelRaised {
         level: Level,
     },
@@ -196,7 +196,7 @@ pub enum EventKind {
     ResourceDeleted {
         name: Name,
     },
-    /// Part of a node's network configuration had been changed by hand or had died, and was repaired.
+    /// The node repaired its network configuration after a manual change or the failure of a component.
     NetworkRepaired {
         what: String,
     },
@@ -211,7 +211,7 @@ pub enum EventKind {
     ReplicaInSync {
         node: NodeId,
     },
-    /// The replica lacks writes, and does not count until it has resynced.
+    /// The volume replica has missed writes, and is not used as an up-to-date copy until it has resynced.
     ReplicaStale {
         node: NodeId,
     },
@@ -222,18 +222,18 @@ pub enum EventKind {
     MemberAssigned {
         node: NodeId,
     },
-    /// The member's acknowledgement now commits transactions.
+    /// The database member became a synchronous replica.
     MemberConfirmed {
         node: NodeId,
     },
-    /// The member is unreachable or lacks data, and does not count until it has resynced.
+    /// The database member is unreachable or lacks data, and is not a synchronous replica until it has resynced.
     MemberUnconfirmed {
         node: NodeId,
     },
     MemberUnassigned {
         node: NodeId,
     },
-    /// Another primary is being chosen.
+    /// The database has no primary while a new one is being chosen.
     PrimaryHalted {
         node: NodeId,
         is_planned: bool,
@@ -245,7 +245,7 @@ pub enum EventKind {
     TimeCorrected {
         from: Timestamp,
     },
-    /// A project's data rules are in force, or will be once its data has moved.
+    /// A project's data residency rules were set. If data has to move first, they take effect once it has.
     DataRulesSet {
         is_in_force: bool,
     },
@@ -255,7 +255,7 @@ pub enum EventKind {
     LegalBasisSet {
         country: Country,
     },
-    /// All of the city's servers were lost, and it continues from a backup of that time.
+    /// The city was restored from a backup made at the given time, after all its servers were lost.
     CityBegunAgain {
         backup_of: Timestamp,
     },
@@ -277,7 +277,7 @@ pub enum EventKind {
         name: Name,
     },
     ApiTokenRevoked,
-    /// The VM had to leave the node, and did not shut down in time.
+    /// The VM was powered off, because it had to leave its node and did not shut down in time.
     VmForcedOff {
         node: NodeId,
     },
@@ -299,7 +299,7 @@ pub enum EventKind {
     VmReverted {
         name: Name,
     },
-    /// An administrator accepted a damaged replica.
+    /// An administrator allowed the volume to continue from a damaged replica.
     ReplicaAccepted {
         node: NodeId,
     },

@@ -10,7 +10,7 @@ pub struct Explanation {
     /// One sentence: placed where and since when, or what it waits for.
     pub summary: String,
     pub nodes: Vec<NodeVerdict>,
-    /// The cheapest remedy that an operator has, as a sentence that contains the command.
+    /// The simplest fix available to an operator, as a sentence that includes the command to run.
     pub remedy: Option<String>,
 }
 
@@ -22,7 +22,7 @@ pub struct CopiesExplanation {
     pub remedy: Option<String>,
 }
 
-/// A unit that cannot leave its node.
+/// A workload that cannot be moved off its node, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staying {
     pub unit: Unit,
@@ -38,7 +38,7 @@ pub struct NodeVerdict {
     pub obstacle: Option<Obstacle>,
 }
 
-/// A check that a node did not pass, with its numbers.
+/// Why a node cannot host a workload: the placement check that failed, with the amounts involved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Obstacle {
     #[error("is down")]
@@ -69,7 +69,8 @@ pub enum Obstacle {
     NoEngine { engine: String },
     #[error("has {engine} {has}, {needs} needed")]
     OtherVersion { engine: String, has: String, needs: String },
-    /// The node's own packages are not that version, and the city has not built the root yet.
+    /// The node's installed packages lack the required runtime version, and the city has not yet built the
+    /// root file system that provides it.
     #[error("has no {root} until the city has built that runtime")]
     NoRoot { root: String },
     #[error("is in {country}, where its data may not be: {forbidden}")]

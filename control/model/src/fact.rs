@@ -31,7 +31,7 @@ pub enum Fact {
     ImageHeld {
         image: ImageId,
     },
-    /// In an observation: the digest of the data that is held under an image's id.
+    /// The digest of the data that the node stores for an image. Sent as part of a full observation.
     ImageDigest {
         image: ImageId,
         digest: crate::Digest,
@@ -39,8 +39,8 @@ pub enum Fact {
     ImageGone {
         image: ImageId,
     },
-    /// A VM that is marked as the platform's but lacks the platform's record, or an unmarked one in a place
-    /// reserved for the platform.
+    /// A VM that the driver cannot account for. Either it is tagged as the platform's but lacks the
+    /// platform's metadata, or it is untagged but is in a place reserved for the platform.
     Orphan(Orphan),
     Replica(ReplicaFact),
     Head(HeadFact),
@@ -81,21 +81,21 @@ pub struct ReplicaFact {
     /// The epoch of the head from which the replica accepts writes; `None` if there is none.
     pub serves: Option<Epoch>,
     pub size_mib: u64,
-    /// The replica's process is running. Heads and snapshots need it.
+    /// Whether the process that serves the replica is running. Without it, no head can connect and no snapshot can be taken.
     pub is_running: bool,
     /// Why the replica's process was not started.
     pub defect: Option<Defect>,
-    /// The last `accepted` index that the replica has received, by which an administrator allows its use
-    /// despite missing data.
+    /// The Raft index of the latest override that the replica has received, by which an administrator allows
+    /// its use despite missing data.
     pub accepted: Option<u64>,
     pub file: ReplicaFile,
 }
 
-/// The file of a replica whose process runs.
+/// The status of a running replica's data file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaFile {
     pub storage: ReplicaStorage,
-    /// The newest check request that the replica has received.
+    /// The number of the latest integrity check request that the replica has received.
     pub check: u64,
     pub is_converting: bool,
 }
@@ -122,7 +122,7 @@ pub enum HeadRun {
 /// A head's view of its replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadSync {
-    /// The revision that the head acts on.
+    /// The revision of the volume's replica set that the head is using.
     pub revision: u64,
     /// Whether a guest can use the volume.
     pub is_ready: bool,
@@ -131,14 +131,14 @@ pub struct HeadSync {
     /// In-sync replicas that the head cannot write to. It waits for them, or for the city's permission to
     /// continue without them.
     pub lost: BTreeSet<NodeId>,
-    /// Stale replicas that have now resynced.
+    /// Formerly stale replicas that the head has finished resyncing.
     pub level: BTreeSet<NodeId>,
-    /// The flush mark that every in-sync replica has stored. Heads of release 0.2 send neither this field nor
-    /// `refused`.
+    /// The latest numbered flush that every in-sync replica has stored. Heads of release 0.2 send neither
+    /// this field nor `refused`.
     #[serde(default)]
     pub mark: Mark,
-    /// In-sync replicas that the head refuses to use, because they may lack acknowledged writes. The head
-    /// waits although these replicas are available.
+    /// Replicas that the state lists as in sync, but that the head refuses to use because they may lack
+    /// acknowledged writes. The head waits even though they are reachable.
     #[serde(default)]
     pub refused: BTreeSet<NodeId>,
 }
@@ -151,7 +151,8 @@ pub struct MemberFact {
     pub generation: u64,
     pub revision: u64,
     pub run: MemberRun,
-    /// A sequence number that is stored with the member's data, and incremented as its log grows.
+    /// A counter that is stored with the member's data and increases as its log grows. A decrease reveals
+    /// that the data was replaced with an older copy.
     #[serde(default, with = "crate::Since::<3>")]
     pub sequence: u64,
     #[serde(default, with = "crate::Since::<3>")]
@@ -160,7 +161,7 @@ pub struct MemberFact {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRun {
-    /// The member is transitioning to its role.
+    /// The member is starting, or switching to its assigned role.
     Starting,
     /// The member accepts writes.
     Serving {
@@ -168,10 +169,10 @@ pub enum MemberRun {
         settled: u64,
         /// Human-readable description of an obstacle, if any.
         warning: Option<String>,
-        /// Replicas that have caught up and are not confirmed yet.
+        /// Replicas that have caught up, but that the state does not yet list as synchronous.
         level: BTreeSet<NodeId>,
-        /// Confirmed replicas that are unreachable. Commits no longer wait for them, because another replica
-        /// has every acknowledged transaction.
+        /// Synchronous replicas that are unreachable. Commits have stopped waiting for them, because another
+        /// replica has every acknowledged transaction.
         lost: BTreeSet<NodeId>,
         backup: Backup,
     },
@@ -193,19 +194,19 @@ pub struct VmFact {
     pub run: RunState,
     /// When the guest's current run began; `None` if it is not running.
     pub started_at: Option<Timestamp>,
-    /// The guest was powered off because it did not shut down. Set while it is off, and in the result of the
-    /// reboot op that forced it.
+    /// Whether the guest had to be powered off because it did not shut down. Set while the VM stays off, and
+    /// in the result of a reboot that needed a power-off.
     pub was_forced: bool,
     /// The VM is paused on purpose, as during its start, and not because of an error.
     pub is_held: bool,
-    /// The fingerprint of the guest's CPU model; `None` if a release without live migration started it.
+    /// The fingerprint of the guest's CPU model; `None` if the guest was started by an older `scpd` without live migration.
     pub cpu: Option<u64>,
-    /// The guest was started on another node.
+    /// Whether the guest arrived on this node by live migration.
     pub is_migrated: bool,
 }
 
 impl VmFact {
-    /// Creates the fact of a guest that was never rebooted, held or migrated.
+    /// Creates the fact for a guest that was never rebooted, deliberately paused or migrated.
     pub fn new(vm: VmId, epoch: Epoch, generation: u64, run: RunState) -> Self {
         Self {
             vm,
@@ -238,7 +239,7 @@ pub enum RunState {
 /// A node's report to the state. Only changes are reported, in batches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// A VM's status. Ignored if the state no longer grants `epoch`, the epoch of the reporting VM.
+    /// A VM's status. Ignored unless `epoch` is that of the VM's current placement.
     Vm {
         vm: VmId,
         epoch: Epoch,
@@ -252,7 +253,7 @@ pub enum Report {
         vm: VmId,
         epoch: Epoch,
     },
-    /// The guest shut itself down and its restart policy respects that.
+    /// The guest shut itself down, and its restart policy leaves it stopped.
     VmShutdown {
         vm: VmId,
         epoch: Epoch,
@@ -267,11 +268,11 @@ pub enum Report {
         image: ImageId,
         message: String,
     },
-    /// The complete list of orphans; replaces the previous one.
+    /// All units found on the node that the state does not know; replaces the previous list.
     Orphans {
         orphans: Vec<Orphan>,
     },
-    /// Another program had changed this node's networks; they are in the desired state again.
+    /// The node has repaired its network configuration after another program changed it.
     NetworkRepaired {
         what: String,
     },
@@ -298,10 +299,10 @@ pub enum Report {
         volume: ResourceId,
         epoch: Epoch,
     },
-    /// A database member's report about itself and its followers. Its replication status is used only at the
-    /// current revision.
+    /// A database member's report about itself and its replicas. The replication status is ignored if the
+    /// database's membership has changed since.
     Member(MemberFact),
-    /// The node's engines with their versions; replaces the previous list.
+    /// The database engines available on the node, with their versions; replaces the previous list.
     Engines(BTreeMap<Engine, String>),
     /// The status of the node's added disks; replaces the previous list.
     Disks(BTreeMap<DiskId, DiskSeen>),
@@ -312,15 +313,15 @@ pub enum Report {
     },
     /// The addresses of the node's network interfaces; replaces the list before.
     Interfaces(BTreeSet<InterfaceAddress>),
-    /// The flush mark that the replicas have proved to the head of this epoch, and the replicas that the head
-    /// refuses to use.
+    /// A volume head's report of the latest numbered flush that its replicas have stored (`mark`), and of the
+    /// replicas that it refuses because they may lack acknowledged writes.
     VolumeProof {
         volume: ResourceId,
         epoch: Epoch,
         mark: Mark,
         refused: BTreeSet<NodeId>,
     },
-    /// The result of a node's check of its replica. Ignored if the revision is not the current one.
+    /// The result of a node's check of its volume replica for defects. Ignored if the volume's revision has changed since.
     ReplicaChecked {
         volume: ResourceId,
         revision: u64,
@@ -334,13 +335,14 @@ pub enum Report {
         content: ImageContent,
     },
     AppSupport(AppSupport),
-    /// The state of the file of the replica with this epoch.
+    /// The status of a volume replica's data file, such as its format and damaged blocks.
     ReplicaStorage {
         volume: ResourceId,
         epoch: Epoch,
         storage: ReplicaStorage,
     },
-    /// A VM's UEFI variables or TPM state have changed. Of no effect when the store's epoch or serial is not the present one.
+    /// A VM's UEFI variables or TPM state have changed. Ignored if the report is from an earlier placement
+    /// (`epoch`), or from before that data was reset (`serial`).
     Firmware {
         vm: VmId,
         kind: StoreKind,
@@ -354,7 +356,7 @@ pub enum Report {
         epoch: Epoch,
         report: MigrationReport,
     },
-    /// Ends a migration that was handed over to this node.
+    /// A live-migrated VM has arrived on this node, which completes the migration.
     Arrived {
         vm: VmId,
         epoch: Epoch,
@@ -367,7 +369,7 @@ pub enum Report {
         epoch: Epoch,
         cpu: Option<GuestCpu>,
     },
-    /// The state of the node's uplinks; replaces its previous report.
+    /// The state of the node's links to external networks; replaces its previous report.
     Uplinks(crate::network::uplink::Uplinks),
     /// The node has built a runtime's root file system, or checked it for updates.
     Root {

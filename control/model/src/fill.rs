@@ -15,13 +15,13 @@ use crate::{Digest, Epoch, NodeId, OperationId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
     pub operation: OperationId,
-    /// The restore operation created the volume itself, so no existing service is down while it is written.
+    /// Whether the restore operation created the volume. If so, no existing service is down during the restore.
     pub is_new: bool,
     /// The node that runs the volume's head for the restore. `None` until the current attempt has started.
     pub node: Option<NodeId>,
     /// Digest that identifies the backup data being written. `None` until the first attempt has started.
     pub source: Option<Digest>,
-    /// The source's bytes below this offset are durable.
+    /// Offset up to which the backup has been durably written to the volume.
     pub cursor: u64,
 }
 
@@ -29,9 +29,9 @@ pub struct Fill {
 /// operation's runner has written and flushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FillStep {
-    /// Starts an attempt, and grants the runner a new head. It resumes at the cursor if the source is the
-    /// same and a current replica is reachable; otherwise the volume starts empty. `data_bytes` is the space
-    /// that the data takes in one replica.
+    /// Starts an attempt, and places a new volume head on the runner's node. Writing resumes at the saved
+    /// offset if the backup is the same and an up-to-date replica is reachable; otherwise the volume starts
+    /// empty. `data_bytes` is the space that the data takes in one replica.
     Begin {
         source: Digest,
         data_bytes: u64,

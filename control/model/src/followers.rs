@@ -17,20 +17,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{NodeId, Timestamp, op::Acks};
 
-/// How long a disconnected replica still counts as present. It reconnects within this time unless its server
-/// is gone.
+/// How long a disconnected replica still counts as present. Unless its server has failed, it reconnects
+/// within this time.
 pub const AWAY_AFTER_MS: u64 = 3_000;
-/// How long a primary waits before it continues without replicas, if its owner allows that.
+/// How long a primary waits before it commits without any replica, if the database's durability setting allows that.
 pub const ALONE_AFTER_MS: u64 = 10_000;
 /// Time for all processes of an engine to pick up a change of the synchronous replicas.
 pub const SETTLED_AFTER_MS: u64 = 1_000;
 
-/// The members whose acknowledgement a commit needs.
+/// The synchronous replicas: the members whose acknowledgement a commit needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
     /// A commit needs only the primary.
     Nobody,
-    /// Any one of these members suffices. If the set is empty, commits wait.
+    /// A commit needs an acknowledgement from any one of these replicas. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
 }
 
@@ -47,13 +47,13 @@ pub struct ReplicationSpec<'a> {
 /// The former name of [`ReplicationSpec`].
 pub type Wanted<'a> = ReplicationSpec<'a>;
 
-/// Replication status as reported by the engine.
+/// The replication status from one poll of the primary's engine.
 #[derive(Debug, Clone, Default)]
 pub struct Look {
     pub now: Timestamp,
     /// The primary's log position.
     pub position: u64,
-    /// Connected followers and their positions.
+    /// The connected replicas and their log positions.
     pub followers: BTreeMap<NodeId, u64>,
 }
 
@@ -66,13 +66,13 @@ pub struct News {
 
 #[derive(Debug, Clone, Default)]
 pub struct Followers {
-    /// The acknowledgements that are currently required, and since when.
+    /// The synchronous replicas that the engine is configured with, and since when.
     asked: Option<(Asked, Timestamp)>,
-    /// The primary's log position once the current synchronous replicas had been in effect for
-    /// `SETTLED_AFTER_MS`.
+    /// The primary's log position `SETTLED_AFTER_MS` after the synchronous replicas last changed. Later
+    /// commits are certain to use the new set.
     settled_at: Option<u64>,
-    /// A report that the city has not answered with a new revision yet. The synchronous replicas must not
-    /// change until it does.
+    /// The pending replication report. The synchronous replicas must not change until the city responds with
+    /// a new revision of the database's membership.
     bound: Option<Bound>,
     seen_last: BTreeMap<NodeId, Timestamp>,
     /// The primary's position at the previous poll.
@@ -86,15 +86,15 @@ struct Bound {
 }
 
 impl Followers {
-    /// Takes over a running engine from another process, whose last unanswered report was for revision
-    /// `said_at`.
+    /// Resumes tracking an engine that another process started. `asked` is its current synchronous replicas,
+    /// and `said_at` is the revision of that process's last pending report.
     pub fn adopt(asked: Asked, said_at: u64, now: Timestamp) -> Self {
         let bound = Bound { asked: asked.clone(), revision: said_at };
         Self { asked: Some((asked, now)), bound: Some(bound), ..Self::default() }
     }
 
-    /// The revision of a report that the city has not answered yet. The caller must store it before sending
-    /// the report.
+    /// The membership revision of the pending replication report, if any. The caller must persist it before
+    /// sending the report.
     pub fn said_at(&self) -> Option<u64> {
         self.bound.as_ref().map(|bound| bound.revision)
     }
@@ -108,8 +108,8 @@ impl Followers {
     /// Returns the synchronous replicas to use from now on, if they have changed.
     pub fn ask(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> Option<Asked> {
         self.seen_last.extend(look.followers.keys().map(|node| (*node, look.now)));
-        // Only a newer revision releases the pending report: after a restart, a node may briefly see an older
-        // desired state again.
+        // Clear the pending report only for a strictly newer revision, because a restarted node may briefly
+        // see an older one.
         self.bound = self.bound.take().filter(|bound| wanted.revision <= bound.revision);
         let next = match &self.bound {
             Some(bound) => bound.asked.clone(),
@@ -131,8 +131,8 @@ impl Followers {
                 };
                 let level: BTreeSet<NodeId> = members.iter().filter(has_all).copied().collect();
                 match (&self.asked, level.is_empty()) {
-                    // A synchronous replica that is briefly slow stays synchronous. A primary that had no
-                    // replica to wait for, and may now run alone, stops waiting.
+                    // Keep the current synchronous replicas while none has been absent for `AWAY_AFTER_MS`. An empty
+                    // set, which blocks all commits, is not kept, because the primary may commit alone here.
                     (Some((Asked::AnyOf(asked), _)), _)
                         if !asked.is_empty()
                             && asked.is_subset(members)
@@ -148,7 +148,7 @@ impl Followers {
     }
 
     fn away_less_than(&self, ms: u64, members: &BTreeSet<NodeId>, look: &Look) -> BTreeSet<NodeId> {
-        // A follower that was never seen since the engine started counts as absent since that start.
+        // A replica that has not connected since the engine started counts as absent from that start.
         let since = self.asked.as_ref().map_or(look.now, |(_, since)| *since);
         let away_ms = |node: &NodeId| look.now.since_ms(self.seen_last.get(node).copied().unwrap_or(since));
         members.iter().filter(|node| away_ms(node) < ms).copied().collect()
@@ -244,12 +244,14 @@ mod tests {
         assert_eq!(turn(&mut of, &wanted, &look(0, 10, &[(A, 10), (B, 10)])), News::default());
         // Replica A is disconnected, but may still reconnect.
         assert_eq!(turn(&mut of, &wanted, &look(2_000, 20, &[(B, 20)])), News::default());
-        // A is no longer synchronous, but may have acknowledged a commit a moment ago.
+        // A has stopped being synchronous, but is not reported as lost yet, because it may have acknowledged
+        // a commit a moment ago.
         assert_eq!(turn(&mut of, &wanted, &look(3_100, 30, &[(B, 30)])), News::default());
         assert_eq!(turn(&mut of, &wanted, &look(4_200, 40, &[(B, 30)])), News::default());
         let lost = News { level: BTreeSet::new(), lost: [A].into() };
         assert_eq!(turn(&mut of, &wanted, &look(4_300, 50, &[(B, 40)])), lost);
-        // The report is binding: A does not become synchronous again before the city has answered.
+        // A was reported as lost, so it must not become synchronous again until the city has responded, even
+        // though it has reconnected.
         assert_eq!(of.ask(&wanted, &look(4_400, 60, &[(A, 60), (B, 50)])), None);
         let next = ReplicationSpec { revision: 2, ..wanted };
         assert_eq!(of.ask(&next, &look(4_500, 60, &[(A, 60), (B, 60)])), Some(Asked::AnyOf(both.clone())));
@@ -271,7 +273,7 @@ mod tests {
             assert_eq!(turn(&mut of, &wanted, &look(at_ms, position, &[(A, at)])), News::default());
         }
         assert_eq!(turn(&mut of, &wanted, &look(1_200, 50, &[(A, 40)])).level, other);
-        // The city may have confirmed A by now, so commits wait for A although it is disconnected.
+        // The city may already have recorded A as synchronous, so commits keep waiting for A although it is disconnected.
         assert_eq!(of.ask(&wanted, &look(20_000, 60, &[])), None);
     }
 
@@ -313,7 +315,8 @@ mod tests {
             );
         }
         assert_eq!(of.said_at(), Some(7));
-        // The replica becomes synchronous immediately, or reports would alternate between lost and in sync.
+        // With the new revision, the replica must become synchronous again immediately. Otherwise it would be
+        // reported as lost and in sync alternately.
         assert_eq!(
             of.ask(&ReplicationSpec { revision: 8, ..wanted }, &all(60_100)),
             Some(Asked::AnyOf(both.clone()))

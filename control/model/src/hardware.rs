@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, ImageId, image::Firmware, keys::Wrapped};
 
-/// The largest contents of one [`FirmwareStore`]. OVMF has 256 KiB for variables, and a TPM has less. Both stores and the VM's
-/// user data fit in one frame of a snapshot.
+/// Maximum size of one [`FirmwareStore`]. OVMF's UEFI variables take 256 KiB, and a TPM's state less. At this
+/// limit, both stores and the VM's user data fit in one frame of a Raft snapshot.
 pub const STORE_BYTES_MAX: usize = 320 << 10;
 
 /// A VM's virtual hardware. The default is what a cloud image expects.
@@ -27,7 +27,7 @@ pub struct Hardware {
     pub has_tpm: bool,
     pub clock: Clock,
     pub cd_drive: CdDrive,
-    /// The device that is tried first.
+    /// The device that the VM tries to boot from first.
     pub boot: BootDevice,
 }
 
@@ -46,7 +46,7 @@ pub enum NicModel {
     E1000e,
 }
 
-/// The time that the guest's hardware clock shows at its start.
+/// The time zone of the guest's hardware clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Clock {
     #[default]
@@ -127,7 +127,7 @@ pub enum StoreKind {
 /// The UEFI variables or the TPM state of a VM, as its node last reported them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirmwareStore {
-    /// Changes when the store is reset: a node then discards its file.
+    /// Changes whenever the UEFI variables or TPM state are reset, which makes nodes discard their local copy.
     pub serial: u64,
     /// The epoch of the VM placement that reported `contents`.
     pub epoch: Epoch,
@@ -135,10 +135,11 @@ pub struct FirmwareStore {
     pub is_encrypted: bool,
     /// The store's data; empty if nothing has been reported yet.
     pub contents: StoreContents,
-    /// The UEFI variables trust Microsoft's CAs of 2011, but not their successors of 2023.
+    /// Whether Secure Boot trusts only Microsoft's CAs of 2011, and not their successors of 2023.
     #[serde(default, with = "crate::Since::<4>")]
     pub lacks_2023_cas: bool,
-    /// The passphrase of a TPM that was restored from a backup, wrapped with the VM's key. It replaces the derived one.
+    /// For a TPM restored from a backup, the passphrase of its state, wrapped with the VM's key. It is used
+    /// instead of the passphrase derived from the project's key.
     #[serde(default, with = "crate::Since::<4>")]
     pub passphrase: Option<Wrapped>,
 }
@@ -165,7 +166,8 @@ impl FirmwareStores {
     }
 }
 
-/// A store's file, compressed with zstd. Clones share the bytes, and `Debug` does not print them.
+/// The file with a VM's UEFI variables or TPM state, compressed with zstd. Clones share the bytes, and
+/// `Debug` does not print them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreContents(#[serde(with = "crate::vm::shared")] pub Arc<Vec<u8>>);
 

@@ -40,16 +40,16 @@ pub struct Facts {
     pub vms_crashed: usize,
     /// Other failures, in a few words each: `the disk of n2 is full`.
     pub failures: Vec<String>,
-    /// Number of warnings of any kind, including those about the fields above.
+    /// Total number of status warnings, including those for problems that other fields also count.
     pub warnings: usize,
-    /// The loss of a node would leave VMs for which the others have no room.
+    /// Whether the remaining nodes would lack the capacity to restart all VMs after a node fails.
     pub lacks_spare_room: bool,
     /// Some volume or database has several replicas, and all of them are on one SAN.
     pub depends_on_san: bool,
     /// The fewest usable replicas that any replicated volume or database has; `None` if the city has no such
     /// data.
     pub fewest_replicas: Option<usize>,
-    /// Whether the caller may know which nodes exist.
+    /// Whether the summary may name nodes, which depends on the caller's permissions.
     pub names_shown: bool,
 }
 
@@ -82,7 +82,7 @@ impl Facts {
         self.voters() / 2 + 1
     }
 
-    /// How many more voters may die before changes stop.
+    /// How many more Raft voters can fail before the city loses its quorum.
     pub fn survives(&self) -> usize {
         self.voters_up().saturating_sub(self.quorum())
     }
@@ -97,8 +97,8 @@ impl Facts {
     }
 
     pub fn health(&self) -> Health {
-        // Check `has_leader` as well as the count: the state may still show a quorum that was lost a moment
-        // ago, which only the caller that contacted the voters knows.
+        // Check `has_leader` as well as the number of voters that are up. Without a quorum no node can be
+        // marked down, so the count alone can miss the loss.
         let voters_counted = self.nodes.iter().filter(|node| node.voter && node.down_ms.is_none()).count();
         if !self.has_leader || voters_counted < self.quorum() {
             Health::Unavailable
@@ -127,7 +127,7 @@ pub fn sentence(facts: &Facts) -> String {
                 (if problems.is_empty() { "Works" } else { "Upgrading" }, count(facts.warnings, "warning"));
             format!("{verb}, with {warnings}. {services}{}. {}.", survival(facts), members(facts))
         }
-        // There are enough servers, and they become voters automatically within seconds.
+        // The city has too few Raft voters but enough servers, which are promoted automatically within seconds.
         Health::NotHighlyAvailable if facts.nodes.len() >= VOTERS_MIN => format!(
             "{services}Running, not highly available yet ({} of {VOTERS_MIN} voters): the other nodes are catching up.",
             facts.voters()

@@ -1,4 +1,4 @@
-//! Holdings: which objects store somebody's data on a node, and since when. Recorded for `scpctl where`.
+//! Holdings: which objects' data each node stores, and since when. Recorded for `scpctl where`.
 //!
 //! ```text
 //!  a unit or a copy is assigned ─▶ held ─▶ its node confirms the removal ─▶ past
@@ -18,8 +18,7 @@ pub enum Holding {
     Image(ImageId),
     /// Backups of a database.
     Backup(ResourceId),
-    /// The city's Raft log and state, which contain names, settings and the data that users give their VMs
-    /// for the first boot.
+    /// The city's Raft log and state, which contain names, settings and VMs' cloud-init user data.
     Log,
     /// Backups of a volume.
     VolumeBackup(ResourceId),
@@ -58,7 +57,7 @@ impl fmt::Display for Holding {
     }
 }
 
-/// Details of a holding other than its node.
+/// Details about an object whose data a node stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     pub since: Timestamp,
@@ -73,9 +72,9 @@ pub struct PastHolding {
     pub holding: Holding,
     pub held: Held,
     pub node: NodeId,
-    /// The node's name, stored because the node may be gone too.
+    /// The node's name, stored here because the node may have left the city since.
     pub node_name: Name,
-    /// The node's location when the holding ended.
+    /// The node's location when the data was removed from it.
     pub location: Location,
     pub until: Timestamp,
 }

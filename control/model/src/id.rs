@@ -9,8 +9,8 @@ use std::{cmp::Ordering, fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// A node: the first eight bytes of the SHA-256 of its ed25519 public key. Names and addresses may
-/// change; this does not. Shown as 16 hex digits.
+/// A node's id: the first eight bytes of the SHA-256 of its ed25519 public key. It stays the same when the
+/// node's name or address changes. Shown as 16 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -51,8 +51,8 @@ macro_rules! uuid_ids {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub Uuid);
 
-        // Orders like the bytes, but compares them as numbers for speed: the state's tables compare little
-        // else.
+        // Compares ids as integers, which gives the same order as their bytes but is faster. Most comparisons
+        // in the state's tables are of ids.
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
@@ -102,7 +102,7 @@ uuid_ids! {
     UserId: "user";
     JoinTokenId: "join token";
     ApiTokenId: "API token";
-    /// A login in a browser.
+    /// Identifies a browser's login session.
     SessionId: "session";
     KeypairId: "keypair";
     FlavorId: "flavor";

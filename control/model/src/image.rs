@@ -18,11 +18,11 @@ use crate::{
     Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm_snapshot::SnapshotPart,
 };
 
-/// The key and value of the label on a disk that a project's import has uploaded. Such an image expires if unused.
+/// The label (key and value) of a disk image that was uploaded for a project import. Such an image expires if it stays unused.
 pub const UPLOAD_LABEL: (&str, &str) = ("scp-import", "upload");
 /// Size of every chunk except the last.
 pub const CHUNK_BYTES: u64 = 4 << 20;
-/// Maximum size of an image file, chosen so that its manifest fits in one mesh message.
+/// Maximum size of an image file, chosen so that its manifest (the list of chunk digests) fits in one mesh message.
 pub const IMAGE_BYTES_MAX: u64 = 1 << 40;
 /// Number of nodes that store an image in addition to those that use it.
 pub const IMAGE_REPLICAS: usize = 3;
@@ -87,7 +87,7 @@ pub struct Origin {
     pub city: Name,
     /// The image's name in the source city at the time of the copy.
     pub image: Name,
-    /// The image's data class in the source city, unless it is public. The copy never gets a less sensitive
+    /// The image's data class in the source city; `None` if public. The copy never gets a less sensitive data
     /// class.
     #[serde(default, with = "Since::<3>")]
     pub class: Option<crate::residency::DataClass>,
@@ -115,13 +115,13 @@ pub struct Image {
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<3>")]
     pub snapshot: Option<SnapshotPart>,
-    /// The image was deleted while the [trash](crate::trash) needed it. It has no name or quota, and is
-    /// removed with its last user.
+    /// The image was deleted, but objects in the [trash](crate::trash) still depend on it. It occupies no
+    /// name or quota, and is removed with the last such object.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_deleted: bool,
     /// The image is not a disk, but an application's package, a build's result or a runtime's root file
-    /// system. Like a deleted image, it is stored and replicated without name or quota, and the scheduler
-    /// deletes it when nothing uses it.
+    /// system. It is replicated like other images, but occupies no name or quota. The scheduler deletes it
+    /// when nothing uses it.
     #[serde(default, with = "Since::<3>")]
     pub is_archive: bool,
     /// Set if the image is registered and its data has not arrived.
@@ -145,9 +145,10 @@ pub enum Pending {
     Queued,
     /// A node receives an upload, or copies a disk.
     Saving { node: NodeId, since: Timestamp },
-    /// The copy of a disk has failed.
+    /// Copying a disk into the image has failed.
     Failed { why: String },
-    /// The data is a [snapshot](crate::volume_snapshot) in the replicas of its source. It is copied into the image on demand.
+    /// The data is a [snapshot](crate::volume_snapshot) stored in the source volume's replicas. It is copied
+    /// into an image file on demand.
     InReplicas,
 }
 
@@ -155,13 +156,13 @@ pub enum Pending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSource {
     pub volume: ResourceId,
-    /// The volume's size. The image may be smaller; the rest was zeros.
+    /// The source volume's size. The image may be smaller if the volume ended with zeros.
     pub size_mib: u64,
-    /// Set if this image exists only to clone its source into that volume; `None` if the image is a snapshot.
+    /// If the image exists only to clone its source volume, the id of the new volume; `None` if the image is a snapshot.
     pub clone: Option<ResourceId>,
 }
 
-/// Further digests of an image's file, in hex, which OpenStack's clients compare.
+/// Additional digests of an image's file, in hex, with which OpenStack's clients verify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checksums {
     pub md5: String,

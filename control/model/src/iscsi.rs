@@ -3,7 +3,7 @@
 //! ```text
 //!   initiator ─▶ floating IP ─▶ router ─▶ tgtd ─▶ head ─▶ replicas        all but the replicas on the volume's server
 //! ```
-//! An exported volume has a server as a share does, and the epoch of its head fences a former server.
+//! Like a share, an exported volume is served by one node. The head's epoch fences the previous node.
 
 use std::{
     collections::BTreeSet,
@@ -26,15 +26,15 @@ pub const CHAP_USER: &str = "scp";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IscsiExport {
     pub volume: ResourceId,
-    /// The initiators' addresses.
+    /// The address ranges from which iSCSI initiators may connect.
     pub allow: BTreeSet<IpRange>,
-    /// In a request, `None` selects any external network with a free address.
+    /// The external network of the portal's address. In a request, `None` selects any that has a free address.
     pub external: Option<ResourceId>,
-    /// The portal, a floating IP. In a request, `None` selects a free address.
+    /// The floating IP to which initiators connect (the iSCSI portal). In a request, `None` selects a free address.
     pub address: Option<Ipv4Addr>,
-    /// The network into which the portal leads. In a request, `None` means the project's own network.
+    /// The tenant network to which the portal's floating IP is forwarded. In a request, `None` means the project's own network.
     pub network: Option<ResourceId>,
-    /// The portal's address in that network. Decided in `apply`.
+    /// The portal's private address in `network`, which the state machine assigns.
     pub inner_address: Option<Ipv4Addr>,
 }
 

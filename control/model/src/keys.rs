@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Digest, NodeId, ProjectId, PublicKey, ResourceId, Timestamp};
 
 /// Maximum number of servers that hold a share of the city's secret. More would not improve availability, and
-/// each share is on a disk that a thief could use.
+/// would give a thief more disks to take shares from.
 pub const HOLDERS_MAX: usize = 15;
 
 /// Names the key of a volume, a database or a backup schedule. It contains no secret.
@@ -33,7 +33,7 @@ pub struct KeyName {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrapped(pub Vec<u8>);
 
-/// A [`Wrapped`] key of 32 bytes, which can be copied.
+/// A [`Wrapped`] 32-byte key, stored in fixed-size arrays so that the type is `Copy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedSecret([[u8; 30]; 2]);
 
@@ -51,7 +51,7 @@ impl WrappedSecret {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectKey {
-    /// Generation of the dealing whose secret wraps this key.
+    /// Generation of the city secret that wraps this key.
     pub generation: u64,
     pub wrapped: Wrapped,
 }
@@ -59,52 +59,54 @@ pub struct ProjectKey {
 /// One split of the city's secret into shares, with the servers that hold them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dealing {
-    /// Number of this dealing, starting at 1.
+    /// The generation of the city's secret. It starts at 1, and increases with each new secret.
     pub generation: u64,
-    /// A hash of the secret. It also distinguishes competing dealings that have the same generation.
+    /// A hash of the secret. It also distinguishes secrets that were proposed concurrently for the same generation.
     pub check: Digest,
     /// Number of shares needed to reconstruct the secret.
     pub threshold: u8,
-    /// The servers that have stored a share, each with a hash of it.
+    /// The servers that store a share of the secret, each with the hash of its share.
     pub holders: BTreeMap<NodeId, Digest>,
     /// The public key of the recovery code that opens `sealed`.
     pub recovery_key: PublicKey,
     /// The secret, encrypted for `recovery_key`.
     pub sealed: Wrapped,
-    /// Earlier secrets that project keys or rotations need, by generation. Each is wrapped with the current
-    /// secret.
+    /// Earlier city secrets, by generation, that are still needed to unwrap project keys or derive older
+    /// keys. Each is wrapped with the current secret.
     pub former: BTreeMap<u64, Wrapped>,
 }
 
 /// All keys of a city.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CityKeys {
-    /// The recovery key that an administrator has set. It takes effect once the dealing has it.
+    /// The public key of the recovery code that an administrator has set. It takes effect once a new city
+    /// secret has been encrypted for it.
     pub recovery_key: Option<PublicKey>,
     pub dealing: Option<Dealing>,
     /// Keys of the projects that have, or had, encrypted data.
     pub projects: BTreeMap<ProjectId, ProjectKey>,
-    /// The time of each rotation.
+    /// When each key rotation (replacement of the recovery code) took place, by the generation of its secret.
     pub rotations: BTreeMap<u64, Timestamp>,
-    /// The objects that keep an old key, each with the rotation of that key. An entry never changes, and outlives
-    /// its object, whose files may still be read.
+    /// The objects that still use a key from before a key rotation, each with the number of the rotation that its key
+    /// belongs to. Entries never change, and remain after an object's deletion because its files may still be read.
     pub pinned: BTreeMap<ResourceId, u64>,
-    /// The [folders](folder_id) of deleted schedules. The next rotation pins them, because a later schedule may use them.
+    /// The [backup folders](folder_id) of deleted schedules. The next key rotation adds them to `pinned`,
+    /// because a later schedule may reuse such a folder with its old key.
     pub left_folders: BTreeSet<ResourceId>,
 }
 
 impl CityKeys {
-    /// Whether encryption at rest is available. It requires a dealing, and therefore a recovery code.
+    /// Whether encryption at rest is available. That requires a city secret, which is created only after a recovery code is set.
     pub fn is_enabled(&self) -> bool {
         self.dealing.is_some()
     }
 
-    /// The rotation whose keys new objects get.
+    /// The number of the latest key rotation, from which new objects derive their keys.
     pub fn rotation(&self) -> u64 {
         self.rotations.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// All rotations, from the newest down to 0.
+    /// The numbers of all key rotations, newest first. The last is 0, for the time before the first rotation.
     pub fn all_rotations(&self) -> Vec<u64> {
         self.rotations.keys().rev().copied().chain([0]).collect()
     }
@@ -113,18 +115,20 @@ impl CityKeys {
         self.pinned.get(&object).copied().unwrap_or_else(|| self.rotation())
     }
 
-    /// Whether an earlier state has the key of a schedule's folder, in the clear or under a replaced recovery code.
+    /// Whether the key of a backup schedule's folder can be read from an old copy of the city's state, either
+    /// unencrypted or with a previous recovery code.
     pub fn is_old_folder(&self, repository: Digest) -> bool {
         self.pinned.contains_key(&folder_id(repository))
     }
 
-    /// The generations whose secrets the next dealing must carry.
+    /// The generations of the city's secret that are still needed, and must be retained when a new secret
+    /// replaces the current one.
     pub fn needed_secrets(&self) -> impl Iterator<Item = u64> {
         self.projects.values().map(|key| key.generation).chain(self.rotations.keys().copied())
     }
 
-    /// Why `next` cannot replace the current dealing, if it cannot. In particular, it must retain every
-    /// secret that a project key needs.
+    /// Returns why the new city secret `next` cannot replace the current one, if it cannot. In particular,
+    /// `next` must retain every earlier secret that wraps a project key.
     pub fn obstacle_to(&self, next: &Dealing) -> Option<&'static str> {
         if next.generation != self.dealing.as_ref().map_or(1, |dealing| dealing.generation + 1) {
             return Some("the secret was dealt meanwhile");
@@ -137,13 +141,14 @@ impl CityKeys {
     }
 }
 
-/// The id under which the folder of backup schedules is [pinned](CityKeys::pinned). All its schedules share one key.
+/// The id under which a backup folder is [pinned](CityKeys::pinned) to an old key. It is derived from the
+/// restic repository, because all schedules that use the folder share one key.
 pub fn folder_id(repository: Digest) -> ResourceId {
     ResourceId::from_u128(u128::from_be_bytes(*repository.0.first_chunk().expect("a digest has 32 bytes")))
 }
 
-/// The number of shares needed to reconstruct the secret: the size of a Raft quorum in a city with this many
-/// servers. A city that has a quorum can therefore unlock.
+/// The number of shares needed to reconstruct the city's secret. It equals the Raft quorum for this many
+/// servers, so a city that has a quorum can unlock its encrypted data.
 pub fn threshold(servers: usize) -> u8 {
     match servers {
         0..=2 => 1,
@@ -152,8 +157,8 @@ pub fn threshold(servers: usize) -> u8 {
     }
 }
 
-/// How many servers must be up to deal a new secret, so that it can still be reconstructed after one of them
-/// is lost.
+/// How many servers must be up to receive shares of a new secret, so that it can still be reconstructed after
+/// one of them is lost.
 pub fn servers_to_deal(servers: usize) -> usize {
     servers.min(usize::from(threshold(servers)) + 1)
 }

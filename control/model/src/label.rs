@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, NameError, control_character};
 
-/// Maximum length of a label's value, in bytes: one line of a table.
+/// Maximum length of a label's value, in bytes, chosen to fit on one line of table output.
 pub const LABEL_VALUE_BYTES_MAX: usize = 128;
 
 /// An object's labels.
@@ -15,7 +15,7 @@ pub type Labels = BTreeMap<Name, LabelValue>;
 /// Sets labels, or takes them away (`None`).
 pub type LabelChanges = BTreeMap<Name, Option<LabelValue>>;
 
-/// A line of text without commas, which separate the conditions of a [`Selector`].
+/// A label's value: one line of text. Commas are forbidden, because they separate the conditions of a [`Selector`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct LabelValue(String);

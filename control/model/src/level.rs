@@ -24,33 +24,33 @@ use crate::PROTOCOL;
 pub struct Level(pub u32);
 
 impl Level {
-    /// Every city starts at this level, whichever release founds it.
+    /// The formats of release 0.1. Every city starts at this format level, whichever release creates it.
     pub const FIRST: Self = Self(1);
-    /// First level that has [resources](crate::resource).
+    /// The formats of release 0.2, the first with generic [resources](crate::resource).
     pub const RESOURCES: Self = Self(2);
-    /// First level at which stored types have [added fields](crate::Since).
+    /// The formats of release 0.3, the first in which stored types have [added fields](crate::Since).
     pub const THIRD: Self = Self(3);
     /// The formats of release 0.4.
     pub const FOURTH: Self = Self(4);
     /// The highest level that this release can read.
     pub const KNOWN: Self = Self(PROTOCOL);
 
-    /// The version of a log entry that is written at this level.
+    /// The encoding version of Raft log entries at this format level.
     pub fn entry_version(self) -> u16 {
         self.snapshot_version().saturating_add(1)
     }
 
-    /// The level at which a log entry of this version was written.
+    /// The format level that writes Raft log entries with this encoding version.
     pub fn of_entry(version: u16) -> Self {
         Self(version.saturating_sub(1).into())
     }
 
-    /// The version of a snapshot of a state of this level.
+    /// The encoding version of Raft snapshots at this format level.
     pub fn snapshot_version(self) -> u16 {
         u16::try_from(self.0).unwrap_or(u16::MAX)
     }
 
-    /// The level of the state in a snapshot of this version.
+    /// The format level that writes Raft snapshots with this encoding version.
     pub fn of_snapshot(version: u16) -> Self {
         Self(version.into())
     }

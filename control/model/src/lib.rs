@@ -97,15 +97,14 @@ pub use units::{Epoch, Resources, Timestamp};
 /// The result of `state::apply` for a command: its effect, or the replicated reason for its rejection.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Answer {
-    /// Raft index at which the command was applied. A repeated request gets the index of the first.
+    /// Raft index at which the command was applied. A retried request gets the index at which it was first applied.
     pub index: u64,
     pub result: Result<(), Rejection>,
 }
 
-/// The protocol version between nodes: the highest [`Level`] of a city that this release can read. A release
-/// raises it with its first change that the previous release cannot read; everything added until the next
-/// release belongs to the same version.
+/// The protocol version between nodes, which is the highest format [`Level`] that this release can read. It
+/// is raised at most once per release, with the first change that the previous release cannot read.
 pub const PROTOCOL: u32 = 4;
-/// Maximum difference between protocol versions. An upgrade runs two neighbouring protocols at once, never
-/// three.
+/// Maximum difference between the protocol versions of a city's nodes. A rolling upgrade mixes only two
+/// consecutive versions.
 pub const PROTOCOL_DISTANCE_MAX: u32 = 1;

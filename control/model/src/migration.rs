@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, NodeId, ResourceId, Resources, Timestamp, VmId, op::EnsureVm};
 
-/// How long the destination has to get ready, in milliseconds. It may have to fetch a CD.
+/// How long the destination node has to prepare for a migration, in milliseconds. It may have to fetch the
+/// image in the VM's CD drive.
 pub const PREPARE_MS: u64 = 120_000;
-/// Failures count as consecutive within this many milliseconds.
+/// Failed migrations of a VM count as consecutive if they are at most this many milliseconds apart.
 pub const FAILURES_REMEMBERED_MS: u64 = 30 * 60_000;
 
 /// A VM's migration in progress, or its last one.
@@ -25,16 +26,16 @@ pub const FAILURES_REMEMBERED_MS: u64 = 30 * 60_000;
 pub struct Migration {
     pub from: NodeId,
     pub to: NodeId,
-    /// The index at which the migration began.
+    /// The Raft index of the command that started the migration.
     pub epoch: Epoch,
     /// The VM's generation when the migration began. Any change of the VM cancels the migration.
     pub generation: u64,
-    /// Resources reserved on the destination until the hand-over.
+    /// Resources reserved on the destination node until it takes over the VM.
     pub takes: Resources,
     pub phase: MigrationPhase,
     /// When the phase began.
     pub since: Timestamp,
-    /// Migrations from the same placement that failed just before this one.
+    /// Number of consecutive failed attempts to migrate the VM from its current placement, before this attempt.
     pub earlier_failures: u32,
 }
 
@@ -60,7 +61,8 @@ impl Migration {
         self.is_before_handover() || self.phase == MigrationPhase::Resuming
     }
 
-    /// When the leader cancels the migration. The source gives up much earlier if it can.
+    /// The time at which the leader cancels an unfinished migration. A working source node aborts a stalled
+    /// migration much earlier.
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.phase {
             MigrationPhase::Preparing => Some(self.since.plus_ms(PREPARE_MS)),
@@ -96,8 +98,8 @@ pub enum MigrationStep {
 pub enum MigrationReport {
     /// The destination can receive the guest.
     Ready,
-    /// The destination has the whole guest, and the source's guest and heads have ended. `closed` are the volumes whose heads
-    /// ended gracefully.
+    /// The destination has received the guest's complete state, and the guest and its volume heads have
+    /// stopped on the source. `closed` lists the volumes whose heads shut down cleanly.
     HandOver {
         closed: BTreeSet<ResourceId>,
     },
@@ -106,9 +108,9 @@ pub enum MigrationReport {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationOp {
-    /// Defines the arriving VM, and lets the source send the guest.
+    /// Defines the VM on the destination node, and accepts its migration from the node `from`.
     Receive { order: EnsureVm, from: NodeId },
-    /// Start sending the guest, once for each migration. The outcome is a later fact.
+    /// Starts sending the guest to the destination, at most once per migration. The driver reports the outcome asynchronously.
     Send(SendVm),
     /// Stop sending, and forget the migration. The guest runs on unless it was sent already.
     Abort { vm: VmId, epoch: Epoch },
@@ -117,13 +119,13 @@ pub enum MigrationOp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendVm {
     pub vm: VmId,
-    /// Epoch of the instance that is sent.
+    /// Epoch of the VM's placement on the source node.
     pub instance: Epoch,
     /// Epoch of the migration.
     pub epoch: Epoch,
     pub memory_mib: u64,
     pub to: NodeId,
-    /// Address of the destination's gateway.
+    /// Address of the destination node's TLS gateway.
     pub address: SocketAddr,
 }
 

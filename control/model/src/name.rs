@@ -23,7 +23,8 @@ pub const NAME_BYTES_MAX: usize = 63;
 #[serde(try_from = "String")]
 pub struct Name(Text);
 
-/// Each text has only one representation: short ones are never shared.
+/// A name's storage: inline if it is short, and otherwise in a shared allocation. Each string therefore has
+/// exactly one representation.
 #[derive(Clone)]
 enum Text {
     Short {
@@ -34,7 +35,7 @@ enum Text {
     Shared(Arc<str>),
 }
 
-/// Longest text that fits beside its length in three machine words.
+/// Maximum length of a name that is stored inline, chosen so that a `Name` takes three machine words.
 const SHORT_BYTES_MAX: usize = 22;
 
 /// Why a string is not a valid name.
@@ -96,8 +97,8 @@ impl Name {
             let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
             edge(label.chars().next()) && edge(label.chars().next_back()) && !label.contains('_')
         };
-        // Keep `web.prod`, where `prod` is a domain. Do not read `ubuntu22.04` that way, or it would get the
-        // same host name, `ubuntu22`, as the next release.
+        // Decide whether a dot starts a domain, as in `web.prod`. In `ubuntu22.04` it does not, or that VM
+        // and `ubuntu22.10` would both get the host name `ubuntu22`.
         let has_domain =
             text.rsplit_once('.').is_none_or(|(_, last)| !last.bytes().all(|c| c.is_ascii_digit()));
         if has_domain && text.split('.').all(is_label) {
@@ -127,7 +128,8 @@ impl Ord for Name {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (&self.0, &other.0) {
-            // A short text is padded with zeros and contains none, so a prefix sorts first.
+            // Comparing the zero-padded arrays gives string order: names contain no zero bytes, so a name
+            // sorts before any longer name that starts with it.
             (Text::Short { bytes, .. }, Text::Short { bytes: others, .. }) => {
                 words(bytes).cmp(&words(others))
             }
@@ -222,8 +224,8 @@ impl Country {
         std::str::from_utf8(&self.0).expect("a country is two ASCII letters")
     }
 
-    /// If this is a common code that ISO 3166-1 assigns to no country, returns the code to use instead.
-    /// Parsing accepts such codes, because stored values may have them.
+    /// For a commonly mistaken code that ISO 3166-1 assigns to no country, returns the correct code. Parsing
+    /// still accepts such codes, because stored values may have them.
     pub fn misnomer(self) -> Option<&'static str> {
         match &self.0 {
             b"UK" => Some("the code of the United Kingdom is GB"),

@@ -26,7 +26,7 @@ use crate::{
 /// Whether and how a node runs VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compute {
-    /// Hardware virtualisation, proven by a probe guest.
+    /// Hardware virtualisation, verified by starting a test guest.
     Kvm,
     /// Emulation; works everywhere, slowly.
     Tcg,
@@ -109,8 +109,8 @@ pub struct OutageHold {
 pub struct Evidence {
     /// How long the leader has not heard from the node, in milliseconds.
     pub leader_silence_ms: u64,
-    /// The observers that were queried, each with how long it has not heard from the node. `None` means that
-    /// the observer itself did not respond, and does not count.
+    /// The other nodes that were queried as observers, each with the milliseconds since it last heard from
+    /// the missing node. `None` means that the observer itself did not respond, and does not count.
     pub observers: Vec<(NodeId, Option<u64>)>,
 }
 
@@ -139,7 +139,7 @@ pub struct Node {
     /// `None` until the node has reported its processor, and if it runs no VMs.
     #[serde(default, with = "Since::<3>")]
     pub processor: Option<Box<crate::processor::Processor>>,
-    /// The drain is for a restart: replicas and database members stay.
+    /// The node is drained only for a restart, so its volume replicas and database members stay on it.
     #[serde(default, with = "Since::<4>")]
     pub keeps_data: bool,
     /// Delays the evacuation of the node's VMs. Cleared when the node is marked up.

@@ -27,8 +27,8 @@ pub enum Op {
     EnsureImage(EnsureImage),
     /// Drop the node's copy of an image.
     RemoveImage { image: ImageId },
-    /// Ensures that the VM is defined and running as ordered. A paused VM resumes, unless it is to be paused.
-    /// A running VM keeps running, and gains or loses disks and NICs.
+    /// Ensures that the VM is defined and running as specified. A paused VM resumes, unless it is to be
+    /// paused. A running VM keeps running, and gains or loses disks and NICs.
     EnsureVm(Box<EnsureVm>),
     /// Ensures that the VM is defined and not running: ACPI shutdown first, forced after `grace_ms`.
     StopVm { vm: VmId, epoch: Epoch, generation: u64, grace_ms: u64 },
@@ -229,10 +229,11 @@ pub struct EnsureReplica {
     pub file: Option<FileDisk>,
     /// The head that may write to the replica; if `None`, no head may.
     pub serves: Option<Serves>,
-    /// The flush mark that the replica must prove it has stored. If `None`, the replica is stale, and a
-    /// damaged file may be replaced by an empty one.
+    /// The flush mark (a numbered flush of the head) that the replica's file must have reached; otherwise it
+    /// has lost writes. If `None`, the replica is stale, and a damaged file may be replaced by an empty one.
     pub required: Option<Mark>,
-    /// See [`Replica::accepted`](crate::volume::Replica::accepted).
+    /// The Raft index at which an administrator accepted the replica despite any missing data. See
+    /// [`Replica::accepted`](crate::volume::Replica::accepted).
     pub accepted: Option<u64>,
     /// The volume is in the trash and has no head: the file is kept, and no process serves it.
     pub is_dormant: bool,
@@ -250,9 +251,10 @@ pub struct StorageOrder {
     pub format: crate::volume::ReplicaFormat,
     /// A file in an earlier format is converted in the background.
     pub converts: bool,
-    /// As [`Volume::checks`](crate::volume::Volume::checks): a higher number starts a check.
+    /// The number of integrity checks requested so far ([`Volume::checks`](crate::volume::Volume::checks)).
+    /// An increase starts a check of the file.
     pub check: u64,
-    /// A conversion also copies the image's data into the file.
+    /// Converting the file also flattens it: the base image's data is copied into the file.
     #[serde(default)]
     pub flattens: bool,
 }
@@ -267,7 +269,7 @@ impl StorageOrder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serves {
     pub epoch: Epoch,
-    /// The node on which that head runs.
+    /// The node of the head that may write to the replica.
     pub node: NodeId,
 }
 
@@ -279,8 +281,8 @@ pub struct EnsureHead {
     pub revision: u64,
     pub size_mib: u64,
     pub replicas: BTreeMap<NodeId, HeadReplica>,
-    /// The flush mark that in-sync replicas must prove they have stored. Release 0.2 sends neither this field
-    /// nor `damaged`.
+    /// The flush mark (a numbered flush of a head) that each in-sync replica must have reached; otherwise it
+    /// has lost writes. Release 0.2 sends neither this field nor `damaged`.
     #[serde(default)]
     pub required: Mark,
     #[serde(default)]
@@ -293,8 +295,8 @@ pub struct EnsureHead {
 }
 
 impl EnsureHead {
-    /// Builds a head without replicas for the destination of a live migration, to run until the head's epoch
-    /// is granted.
+    /// Builds the spec of a head that waits on the destination of a live migration. It has no replicas until
+    /// the hand-over grants its epoch.
     pub fn waiting(volume: ResourceId, epoch: Epoch, size_mib: u64) -> Self {
         Self {
             volume,
@@ -320,8 +322,8 @@ pub struct HeadReplica {
     pub epoch: Epoch,
     pub address: IpAddr,
     pub is_in_sync: bool,
-    /// The replica's node is down, or its disk or file is faulty, so the head does not wait for it to prove
-    /// its flush mark.
+    /// The replica's node is down, or its disk or file is faulty, so the head does not wait for the replica
+    /// to report the last flush that it has stored.
     #[serde(default)]
     pub is_away: bool,
 }
@@ -339,9 +341,10 @@ pub struct EnsureMember {
     pub engine: Engine,
     pub resources: Resources,
     pub role: Role,
-    /// The highest sequence number that the member has reported. Its data is stale if it has a lower one.
+    /// The highest sequence number that the member has reported. The number is stored with the member's data
+    /// and grows with its log, so data with a lower number is an outdated copy.
     pub sequence: u64,
-    /// All other members. They store the member's later sequence numbers.
+    /// All other members of the database. They store this member's sequence numbers that are newer than `sequence`.
     pub peers: Vec<crate::endpoint::NodeAddress>,
     /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
@@ -364,14 +367,14 @@ pub struct EnsureMember {
     pub dns_name: String,
     /// The added disk that holds the member's data; `None` for the system disk.
     pub disk: Option<DiskId>,
-    /// The city's format level, which tells what the other members understand.
+    /// The city's format level, which determines the formats that the other members can read.
     pub level: crate::Level,
     /// The major version of the database's data.
     pub version: String,
     /// When the current period of backups started. A member whose data is from an earlier period replaces it
     /// with a fresh copy.
     pub period_since: Timestamp,
-    /// The restore can still be abandoned, so the member admits no clients.
+    /// The database is being restored from a backup. The member admits no clients, because the restore can still be abandoned.
     pub is_restoring: bool,
     /// The engine versions for which the city has built a root file system. Other versions run from the
     /// node's own packages.
@@ -422,6 +425,6 @@ pub enum Acks {
     Primary,
     /// A commit needs the primary and any one of these members. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
-    /// The primary suffices, as long as none of these members has caught up.
+    /// A commit needs only the primary, until one of these joining members has caught up.
     Joining(BTreeSet<NodeId>),
 }

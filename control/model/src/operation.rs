@@ -25,25 +25,26 @@ use crate::{
 pub const ATTEMPTS_MAX: u32 = 10;
 /// The [kind](Workflow::kind) of a restore from a backup target.
 pub const RESTORE_KIND: &str = "backup_restore";
-/// The kind of a restore from another database's backups. The operation has the id of the new database.
+/// The operation kind that creates a database from another database's backups. The operation has the id of the new database.
 pub const DATABASE_RESTORE_KIND: &str = "db_restore";
-/// The kind of a project's import.
+/// The operation kind that imports a project.
 pub const IMPORT_KIND: &str = "project_import";
-/// The kind of one dump in a project's export.
+/// The operation kind that dumps one database for a project's export.
 pub const EXPORT_DUMP_KIND: &str = "project_export";
-/// The kind that owns the snapshots of a project's export while its client downloads them.
+/// The operation kind that keeps the snapshots of a project's export while the client downloads them.
 pub const DOWNLOAD_KIND: &str = "export_download";
-/// The kind of a test restore. It is undone even if it succeeds.
+/// The operation kind of a test restore (a *proof*). The restored objects are deleted even if the test succeeds.
 pub const PROOF_KIND: &str = "backup_proof";
-/// The kind of an upgrade of all servers' packages. Each server is a [stage](OperationUpdate::StartStage).
+/// The operation kind that upgrades all servers' packages. Each server's upgrade is one [stage](OperationUpdate::StartStage).
 pub const UPGRADE_KIND: &str = "city_upgrade";
-/// The checkpoint that describes the current stage.
+/// Key of the entry in `Operation::checkpoints` that describes the operation's current stage.
 pub const STAGE: &str = "stage";
-/// The checkpoint that cancels an operation before its next stage.
+/// Key of the entry in `Operation::checkpoints` that requests a cancellation before the operation's next stage.
 pub const CANCEL_REQUESTED: &str = "cancel";
-/// The checkpoint that changes with each [`OperationChange::Renew`].
+/// Key of the entry in `Operation::checkpoints` that changes whenever a download's client renews its lease
+/// ([`OperationChange::Renew`]).
 pub const RENEWED: &str = "renewed";
-/// The checkpoint that [`OperationChange::Release`] sets.
+/// Key of the entry in `Operation::checkpoints` that is set when a download's client has all data ([`OperationChange::Release`]).
 pub const RELEASED: &str = "released";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +54,8 @@ pub struct Operation {
     pub actor: Actor,
     pub work: Work,
     pub runner: NodeId,
-    /// Index of the last start, assignment or claim. Commands with another epoch are refused.
+    /// The Raft index at which the operation was last started, assigned to a runner, or claimed by one.
+    /// Commands with another epoch are refused.
     pub epoch: Epoch,
     /// Number of attempts that runners have started so far.
     pub attempts: u32,
@@ -66,11 +68,11 @@ pub struct Operation {
     pub undone: Vec<Subject>,
     /// Users that the operation has added to databases. An undo removes them.
     pub database_users: Vec<(ResourceId, String)>,
-    /// The node that the operation has drained for a restart, with its previous setting. After a failure, the
-    /// node stays drained.
+    /// The node that the operation has drained for a restart, as the command that restores its previous
+    /// `schedulable` setting. Still set after a failure if the node stays drained.
     pub drained: Option<SetNodeSchedulable>,
-    /// The database whose upgrade the operation has started. Undoing the operation cancels the upgrade; once
-    /// the database has the new version, the operation is published.
+    /// The database whose upgrade the operation has started. Undoing the operation cancels the upgrade. Once
+    /// the database has the new version, the operation cannot be undone (`is_published`).
     pub upgraded: Option<ResourceId>,
     /// The ids of the [database files](crate::database::fetched) that the operation's runners have fetched.
     /// After a test restore, also the ids of its databases, so that their backups are removed with these
@@ -100,10 +102,10 @@ pub enum OperationPhase {
 /// Why an operation failed. The API supplies the wording.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationError {
-    /// The error of a step, as the JSON of the API's problem.
+    /// A step has failed. Holds the API's error response (problem details) as JSON.
     Step(String),
     TooManyAttempts,
-    /// The runner is lost, and no server that is up may see the data.
+    /// The runner's server is lost, and no server that is up is allowed to handle the operation's data.
     NoRunner,
 }
 
@@ -140,7 +142,8 @@ pub struct Workflow {
     pub files: Vec<ImageId>,
     /// The user's timeout for each wait. The runner uses the longer of this and its own timeout.
     pub wait_s: u32,
-    /// The backup target that the work reads. The runner has to reach it, and nothing expires there meanwhile.
+    /// The backup target that the operation reads. The runner must be able to reach the target, and no backup
+    /// in it expires while the operation runs.
     pub target: Option<Name>,
 }
 
@@ -154,7 +157,7 @@ pub struct CopyImage {
     /// If `None`, the firmware is detected from the data.
     pub firmware: Option<Firmware>,
     pub source: CopySource,
-    /// A volume is copied even if its replicas could keep a snapshot.
+    /// Copy a source volume's data into an image file, even if a snapshot in the volume's replicas would suffice.
     pub is_standalone: bool,
 }
 
@@ -177,7 +180,7 @@ pub struct SnapshotVm {
     pub vm: VmId,
     pub project: ProjectId,
     pub name: Name,
-    /// A backup from a set, which supplies the data instead of the VM.
+    /// If set, the data is read from the set of disk backups that includes this backup, and not from the VM.
     pub backup: Option<BackupReference>,
 }
 
@@ -282,11 +285,12 @@ impl Work {
 pub struct OperationFence {
     pub operation: OperationId,
     pub epoch: Epoch,
-    /// The operation succeeds in the same commit.
+    /// The command is the operation's last step: the operation succeeds in the same commit.
     pub is_last: bool,
-    /// The operation [is published](Operation::is_published) in the same commit.
+    /// The command makes the operation irreversible: it [is published](Operation::is_published) in the same commit.
     pub publishes: bool,
-    /// A volume that the command creates, also as a VM's root disk, waits for the operation to [fill](crate::fill) it.
+    /// If the command creates a volume, alone or as a VM's root disk, that volume waits for the operation to
+    /// [fill](crate::fill) it from a backup.
     pub fills: bool,
 }
 
@@ -328,7 +332,8 @@ pub enum OperationChange {
         runner: NodeId,
         error: OperationError,
     },
-    /// Cancels the operation, unless it is already published. A published stage is finished first.
+    /// Cancels the operation, unless it is already irreversible (`is_published`). If only its current stage
+    /// is irreversible, that stage is finished first.
     Cancel,
     /// The client of a download renews its lease.
     Renew,
@@ -359,11 +364,13 @@ pub enum OperationUpdate {
     },
     /// A lost volume or database never had data, so it restarts empty like a new one.
     RestartEmpty(ResourceKey),
-    /// This application's files are those of its next release, so the live release must not start on them.
+    /// This application's files were reverted to match its next release, so the live release must not start on them.
     FilesReverted(ResourceId),
-    /// The work so far is complete. The operation is no longer published, and this value of [`STAGE`] replaces all checkpoints.
+    /// Starts the operation's next stage; the work so far is complete. Clears `is_published`, and replaces
+    /// all checkpoints with this value under the key [`STAGE`].
     StartStage(String),
-    /// A download takes over a snapshot of its project that is unclaimed, or belongs to another download.
+    /// An export's download operation becomes the owner of a snapshot in its project. The snapshot must be
+    /// unclaimed, or belong to another download.
     KeepSnapshot(ImageId),
 }
 
@@ -378,7 +385,8 @@ impl Operation {
         ImageId::from_u128(self.id.0.as_u128() ^ u128::from(random))
     }
 
-    /// Whether the runner may have stored data under this id. A [`CopyImage`] has the id of its image.
+    /// Whether the operation's runner may have stored data under this image id: the two ids share their first
+    /// 96 bits. For a [`CopyImage`], the ids are equal.
     pub fn may_store(&self, image: ImageId) -> bool {
         u32::try_from(self.id.0.as_u128() ^ image.0.as_u128()).is_ok()
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct OutboundProxy {
     /// `http://HOST:PORT`, without a login.
     pub url: String,
-    /// The login as `USER:PASSWORD`, not percent-encoded. It is sealed in the state.
+    /// The proxy login as `USER:PASSWORD`, not percent-encoded. It is sealed (encrypted) in the state.
     pub login: Option<String>,
     /// Destinations that are reached directly: domains with their subdomains, addresses, and CIDR blocks.
     /// Blocks do not match names.

@@ -17,7 +17,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long a server retains the backups of a deleted database. They stay useful, because a city that is
 /// restored from an earlier state still has their key.
 pub const DELETED_BACKUPS_KEPT_MS: u64 = 14 * DAY_MS;
-/// Length limit of the controller's name and address: one paragraph.
+/// Length limit of the name and address of the city's data controller (GDPR): one paragraph.
 pub const CONTROLLER_CHARACTERS_MAX: usize = 500;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,9 +59,10 @@ pub enum CopyPlace {
     City { name: Name },
     /// Downloaded by a user.
     Export { user: String },
-    /// Encrypted backups in a partner city, which removes the last of them at that time.
+    /// Encrypted backups in a partner city, which removes the last of them at `until`.
     Vault { name: Name, until: Timestamp },
-    /// An encrypted repository in a backup target. With a time: it was removed, and locks keep its files until then.
+    /// An encrypted repository in a backup target. If `locked_until` is set, the repository was removed, but
+    /// the target retains its files until then.
     Target { name: Name, identity: String, locked_until: Option<Timestamp> },
     /// The data is in another project of the city.
     Project { id: ProjectId, name: Name, usage: ProjectUse },
@@ -70,9 +71,11 @@ pub enum CopyPlace {
 /// How a project has another project's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ProjectUse {
-    /// VMs or volumes have read the owner's image under the owner's policy. Their backups contain its data.
+    /// The project's VMs or volumes have used another project's image, subject to that project's residency
+    /// policy. Their backups contain the image's data.
     Used,
-    /// The project has a copy, which only its own policy controls.
+    /// The project has its own copy of the data. Only this project's residency policy controls the copy, not
+    /// that of the original's owner.
     Copied,
 }
 

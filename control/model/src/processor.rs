@@ -10,7 +10,8 @@ use crate::{Level, Since};
 /// Maximum number of names in each list of a [`Processor`].
 pub const NAMES_MAX: usize = 512;
 
-/// libvirt's named models, the preferred one first. Features are added to them one by one.
+/// libvirt's named CPU models, in order of preference. A guest gets the first model that all servers support,
+/// plus the features that they have in common.
 const MODELS: [&str; 16] = [
     "EPYC-Milan",
     "EPYC-Rome",
@@ -80,7 +81,7 @@ pub enum GuestCpu {
 }
 
 impl Processor {
-    /// Strips what servers at `level` cannot read.
+    /// Returns a copy without the fields that servers at format level `level` cannot read.
     #[must_use]
     pub fn readable_at(&self, level: Level) -> Self {
         Self { machine: self.machine.filter(|_| level >= Level::FOURTH), ..self.clone() }
@@ -108,8 +109,8 @@ impl Processor {
     }
 
     /// The CPU model for guests that start here: the features common to all servers with the same
-    /// accelerator. Until the servers report their machine types, equal processors are passed through, as in
-    /// release 0.3.
+    /// accelerator. Until the servers report their QEMU machine types, guests get the host's CPU unchanged if
+    /// all servers have the same one, as in release 0.3.
     pub fn common<'a>(&self, others: impl Iterator<Item = &'a Self>) -> GuestCpu {
         let others: Vec<&Self> = others.filter(|other| other.is_emulated == self.is_emulated).collect();
         let machine = self.machine.map(|own| others.iter().filter_map(|it| it.machine).fold(own, Ord::min));

@@ -27,7 +27,7 @@ pub struct Provider {
     pub base: String,
     /// LDAP: the subtree of groups. Empty: the server's naming context.
     pub group_base: String,
-    /// LDAP: a further condition for people.
+    /// LDAP: an additional search filter that a user's entry must match.
     pub user_filter: String,
     /// OpenID: the claim that lists groups. Empty: `groups` and `roles`.
     pub groups_claim: String,
@@ -75,7 +75,7 @@ pub struct ExternalAccount {
     pub login: String,
     /// Group names, in lower case.
     pub groups: BTreeSet<String>,
-    /// The provider has disabled the user, and can enable them again.
+    /// The identity provider reports the account as disabled or deleted. The provider can enable the user again.
     pub has_left: bool,
 }
 

@@ -39,8 +39,8 @@ pub enum Rejection {
     TokenUsed,
     #[error("the node speaks protocol {node}, the city {city}: too far apart")]
     ProtocolTooFar { node: u32, city: u32 },
-    /// So many nodes went silent together that the cause may not be their failure, so evacuation is
-    /// suspended.
+    /// So many nodes went silent together that the cause may be the network and not the nodes, so evacuation
+    /// is suspended.
     #[error("{silent} of {nodes} nodes are silent at once: nothing is evacuated until that is explained")]
     BrakeEngaged { silent: u64, nodes: u64 },
     #[error("not permitted: {why}")]
@@ -57,7 +57,7 @@ pub enum Rejection {
         /// Human-readable list of the first misplaced items.
         first: String,
     },
-    /// A volume would be lost with a disk.
+    /// Removing the disk would lose a volume's data.
     #[error("disk {disk} has the only current copy of volume {volume}, {}", stays(*is_faulty))]
     DiskNeeded { disk: String, volume: Name, is_faulty: bool },
     /// No node has capacity for the requested size.
@@ -75,10 +75,11 @@ pub enum Rejection {
     KeyReused,
     #[error("{subject} is protected against deletion")]
     Protected { subject: Subject },
-    /// A two-person rule guards the command.
+    /// The command needs the approval of two people (the two-person rule).
     #[error("two approvers must agree before you {}", need.english())]
     ApprovalNeeded { need: Box<crate::approval::ApprovalNeed> },
-    /// From level 4 on, used for every new reason that needs a sentence.
+    /// A reason given as a coded message. From format level 4 on, it is used for every new reason that needs
+    /// an explanatory sentence.
     #[error("{}{}", kind.prefix(), message.english())]
     Coded { kind: RejectionKind, message: Message },
 }

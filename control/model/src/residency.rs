@@ -277,7 +277,8 @@ impl Default for Policy {
 /// A project's data classes and policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataRules {
-    /// The project's classes; at least one. An object that declares none of them gets the most sensitive.
+    /// The data classes that the project may store; at least one. An object that declares no class gets the
+    /// most sensitive of them.
     pub classes: BTreeSet<DataClass>,
     pub policy: Policy,
 }

@@ -223,7 +223,7 @@ impl Spec {
     }
 }
 
-/// Typed access to one kind of spec.
+/// Implemented by the spec type of each resource kind, to extract that type from a `Spec`.
 pub trait Of: Sized + 'static {
     const KIND: Kind;
     fn of(spec: &Spec) -> Option<&Self>;

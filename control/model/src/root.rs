@@ -125,7 +125,8 @@ pub const RECIPES: [Recipe; 15] = [
     engine(Engine::Mysql, "11.8", Suite::Trixie, "2028-06"),
 ];
 
-/// The Debian packages of a software; `{v}` stands for the version. The first one carries that version.
+/// The Debian packages of a runtime or database engine; `{v}` stands for its version. The first package is
+/// the one that carries that version.
 const fn package_list(software: Software) -> &'static str {
     match software {
         Software::Language(Runtime::Php) => {
@@ -196,7 +197,7 @@ impl Recipe {
     /// packages.
     fn optional_packages(&self) -> &'static str {
         match (self.software, self.version) {
-            // Java draws text with these, and Debian 13's JRE does not depend on them.
+            // Java needs these packages to render text, and Debian 13's JRE does not depend on them.
             (Software::Language(Runtime::Java), _) => {
                 "libharfbuzz0b libfreetype6 fontconfig fonts-dejavu-core"
             }
@@ -206,8 +207,8 @@ impl Recipe {
         }
     }
 
-    /// An extra `mmdebstrap` argument for retrying a failed build with the last point release, because
-    /// Debian's mirrors drop the updates of a release whose support has ended.
+    /// An extra `mmdebstrap` argument that retries a failed build from Debian's last point release. This is
+    /// needed because mirrors drop the updates of a Debian release whose support has ended.
     pub fn fallback_argument(&self) -> Option<&'static str> {
         let hook = r#"--setup-hook=sed -i -E '/ bullseye-(security|updates) /d' "$1/etc/apt/sources.list""#;
         (self.suite == Suite::Bullseye).then_some(hook)
@@ -225,7 +226,7 @@ impl Recipe {
         let options = [
             "--variant=essential",
             "--format=tar",
-            // Otherwise apt reads an unknown name as a regular expression.
+            // Without this option, apt treats an unknown package name as a regular expression.
             "--aptopt=APT::Cmd::Pattern-Only \"true\"",
             "--aptopt=Acquire::Retries \"2\"",
             "--dpkgopt=force-unsafe-io",
@@ -293,7 +294,7 @@ impl fmt::Display for RootSpec {
 pub struct BuiltRoot {
     /// The newest revision; `None` if no build has succeeded.
     pub revision: Option<RootRevision>,
-    /// When that revision last had the newest versions of all its packages.
+    /// When `revision` was last found to have the newest versions of all its packages.
     pub checked_at: Timestamp,
     /// The last failure; cleared by the next successful build or check.
     pub failure: Option<RootFailure>,

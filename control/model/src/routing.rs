@@ -35,7 +35,8 @@ pub struct Routing {
     pub trusted_proxies: Vec<IpRange>,
 }
 
-/// A staff-only site. Its routes name no pool, so a router of release 0.3, which ignores this record, answers them with 503.
+/// A staff-only site. Its routes name no pool, so that they fail closed: a router of release 0.3 ignores this
+/// record, and answers them with 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestrictedSite {
     pub owner: ResourceId,
@@ -90,9 +91,9 @@ pub enum Check {
     /// The port accepts connections.
     #[default]
     Connect,
-    /// Any HTTP response counts as healthy, so an application stays in use while its database fails over.
-    /// Only a backend that has left a client without a response gets this request; for the others, accepting
-    /// a connection suffices.
+    /// Any HTTP response counts as healthy, so an application stays in use while its database fails over. The
+    /// HTTP check is sent only to a backend that has failed to respond to a client; other backends only have
+    /// to accept a connection.
     Responds { host: String, path: String },
     /// An HTTP status of 2xx or 3xx counts as healthy.
     Succeeds { host: String, path: String },
@@ -125,7 +126,7 @@ pub fn pool_name(owner: ResourceKey) -> String {
     format!("{}-{}", owner.kind.word().replace('_', "-"), owner.id)
 }
 
-/// The id of a load balancer's backend, by the placement of its VM.
+/// The id of a load balancer's backend (a member VM), derived from the epoch of the VM's placement.
 pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
     format!("member-{}-{}", balancer.0.simple(), placement.0)
 }
@@ -136,7 +137,7 @@ pub const SESSION_COOKIE: &str = "__Host-scp-session";
 /// Prefix of the names of the session cookie and of the cookies of staff logins.
 pub const COOKIE_PREFIX: &str = "__Host-scp-";
 
-/// The login name, full name, mail address and groups of the person who uses a staff-only site.
+/// The request headers that give a staff-only site its user's login name, full name, mail address and groups.
 pub const USER_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-name", "x-forwarded-email", "x-forwarded-groups"];
 
@@ -147,7 +148,7 @@ pub const PROXY_HEADERS: [&str; 20] = [
     "x-forwarded-port",
     "x-forwarded-proto",
     "forwarded",
-    // Common PHP code and libraries look for the client's address in these, some of them first.
+    // Common PHP code and libraries read the client's address from these headers, sometimes in preference to the standard ones.
     "client-ip",
     "x-client-ip",
     "x-cluster-client-ip",

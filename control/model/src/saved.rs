@@ -25,7 +25,7 @@ pub const SETTINGS_FILE: &str = "settings.json";
 /// wrongly.
 pub const SETTINGS_VERSION: u32 = 1;
 
-/// Settings in a backup. Their secrets are not sealed, so this type does not implement `Debug`.
+/// Settings in a backup. They contain secrets in clear text, so this type does not implement `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct SavedSettings {
     pub version: u32,
@@ -41,7 +41,7 @@ pub struct SavedRecord {
     pub class: Option<DataClass>,
     pub is_protected: bool,
     pub made_for: Option<VmId>,
-    /// The archive that an application's live release runs. The spec has the template of that release.
+    /// For an application: the archive with the code of its live release. `spec` contains the template of the same release.
     pub code: Option<ImageId>,
     pub spec: SavedSpec,
 }
@@ -148,7 +148,8 @@ impl SavedRecord {
         }
     }
 
-    /// The objects with which this one is restored, although they do not refer to it.
+    /// The objects whose restore also restores this object, although they do not refer to it. For example, a
+    /// subnet is restored with its network.
     fn serves(&self) -> Vec<Subject> {
         match &self.spec {
             SavedSpec::Resource(Spec::Subnet(it)) => vec![resource(Kind::Network, it.network)],

@@ -46,12 +46,13 @@ pub fn plain_len(value: &[u8]) -> usize {
     }
 }
 
-/// The length that a limit applies to. Below level 4 nothing is sealed, and a value that only looks sealed counts in full.
+/// The length of a value for checking size limits: its length before encryption. Below format level 4 nothing
+/// is sealed (encrypted), so a value that only looks sealed counts in full.
 pub fn counted_len(level: crate::Level, value: &[u8]) -> usize {
     if level >= crate::Level::FOURTH { plain_len(value) } else { value.len() }
 }
 
-/// The key of a project's secrets; without a project, of the city's.
+/// Names the key that encrypts a project's secrets, or the city's secrets if `project` is `None`.
 pub fn key_of(project: Option<ProjectId>) -> KeyName {
     KeyName { project: project.unwrap_or(CITY_KEY), resource: OF_PROJECT }
 }
@@ -63,11 +64,12 @@ pub fn key_of_user(user: UserId) -> KeyName {
 /// A record of the state that has secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretHolder {
-    /// A resource, including an application's releases, and the VM of a volume in the trash.
+    /// A resource. Its secrets include those in an application's releases, and those of a deleted VM whose
+    /// root volume is in the trash.
     Resource(ResourceKey),
     Vm(VmId),
     User(UserId),
-    /// A credential of the directory, by its id.
+    /// A credential in the directory of Keystone objects, by its id.
     Credential(String),
     Provider(crate::Name),
 }

@@ -28,7 +28,7 @@ pub struct CitySettings {
     pub requires_second_factor: bool,
     /// The hour, in UTC, at which the daily window for restarts with security updates opens.
     pub update_hour: u32,
-    /// The length of that window in hours. 0: services restart only on request.
+    /// The length of the daily update window, in hours. If 0, services restart for updates only on request.
     pub update_window_h: u32,
     /// When an administrator last requested that all root file systems are checked for updates and outdated
     /// services restart.

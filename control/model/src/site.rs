@@ -236,7 +236,7 @@ pub enum Front {
     /// A port on the router's addresses. If none is requested, a free one of [`BALANCER_PORTS`] is assigned.
     Tcp(Option<u16>),
     Private(PrivateFront),
-    /// The front has no port yet. It can become `Tcp` later.
+    /// The load balancer listens on no port yet. This can be changed to `Tcp` later.
     Closed,
 }
 

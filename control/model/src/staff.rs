@@ -34,7 +34,7 @@ impl Access {
     }
 }
 
-/// A person of the directory, who need not be a user of the city.
+/// A person from an identity provider (LDAP or OpenID Connect), who need not be a user of the city.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
     /// Identifies the provider and the account, also after the account is renamed.
@@ -90,13 +90,13 @@ pub enum Request {
         pending: String,
         client: IpAddr,
     },
-    /// Signs a pass that is valid only for `audience`, and for at most `lifetime_s`.
+    /// Signs a pass (a login token) that is valid only for `audience`, and for at most `lifetime_s`.
     Sign {
         login: Login,
         audience: String,
         lifetime_s: Option<u32>,
     },
-    /// Verifies a pass, and rechecks its person in the directory.
+    /// Verifies a pass (a signed login token), and checks the person's account at the identity provider again.
     Verify {
         pass: String,
         audience: String,
@@ -114,7 +114,7 @@ pub enum Reply {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The credentials or the pass are invalid, or the account is disabled or deleted.
+    /// The credentials or the login token (pass) are invalid, or the account is disabled or deleted.
     Denied,
     Throttled,
     /// The directory or `scpd` did not answer.

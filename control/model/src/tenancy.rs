@@ -26,7 +26,7 @@ pub struct City {
     pub country: Country,
     /// PEM of the certificate authority's certificate.
     pub ca_certificate: String,
-    /// The authority's private key, encrypted under the city key that only voters hold.
+    /// The CA's private key, encrypted under the city key that only Raft voters hold.
     pub ca_key_sealed: Vec<u8>,
     pub created_at: Timestamp,
     /// Whether a server that an operator invited needs an administrator's approval. `None` means that nobody
@@ -69,7 +69,8 @@ impl City {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerAuthority {
     pub certificate: String,
-    /// The successor's key, certified by this CA, so that clients which still trust this CA keep working.
+    /// A certificate for the next CA's key, signed by this former CA, so that clients which still trust the
+    /// former CA keep working.
     pub cross_certificate: String,
     pub replaced_at: Timestamp,
 }
@@ -213,7 +214,7 @@ impl User {
 /// The usage record of a user's TOTP secret, and the recovery codes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecondFactor {
-    /// When the secret was enabled. Logins up to this time did not present a code for it.
+    /// When the TOTP secret was enabled. Sessions that started up to this time were not verified with it.
     pub enabled_at: Timestamp,
     /// The time step of the last code that was used. Only later ones are accepted.
     pub last_step: u64,
@@ -231,7 +232,7 @@ impl SecondFactor {
     /// The number of wrong codes that starts the delay.
     const DELAYED_FROM: u32 = 6;
 
-    /// The time until the next code is checked.
+    /// How long the user must still wait after wrong TOTP codes before another code is checked, in milliseconds.
     pub fn delay_ms(&self, now: Timestamp) -> u64 {
         let delay = self.wrong_codes.checked_sub(Self::DELAYED_FROM).map_or(0, |it| Self::DELAY.pause_ms(it));
         delay.saturating_sub(now.since_ms(self.last_wrong_at))
@@ -324,7 +325,7 @@ pub struct ApiToken {
     /// `None` if the token is valid until it is revoked.
     pub expires_at: Option<Timestamp>,
     pub created_at: Timestamp,
-    /// The recorded time of use, less than an hour before the actual last use.
+    /// When the token was last used. It is updated at most once an hour, so the actual last use can be up to an hour later.
     pub used_at: Option<Timestamp>,
 }
 

@@ -44,7 +44,7 @@ pub struct DeletedVm {
     pub has_nesting: bool,
     /// The VM's own security group, ports and floating IP, each listed after those that it uses.
     pub parts: Vec<VmPart>,
-    /// Ports and volumes that were attached to the VM, and outlived it.
+    /// Ports and volumes that were attached to the VM, and were not deleted with it.
     pub attached: Vec<ResourceKey>,
     /// Floating IPs that outlived the VM, each with the port that it led to.
     pub floating_ips: Vec<(ResourceId, ResourceId)>,

@@ -19,7 +19,7 @@ pub enum Question {
     Projects,
     /// The city's catalog of published applications, which may be installed.
     Apps,
-    /// Storing encrypted backups there, if its administrator agrees: see [`crate::vault`].
+    /// Storing encrypted backups in the city, if its administrator agrees: see [`crate::vault`].
     Backups,
 }
 
@@ -53,9 +53,10 @@ pub struct Treaty {
     pub controller: String,
     /// Certificate (PEM) of the other city's CA. Only a new treaty replaces it.
     pub authority: String,
-    /// SHA-256 of that certificate, which the two administrators compared.
+    /// SHA-256 of the CA certificate in `authority`. The administrators of the two cities compared this fingerprint.
     pub key: Digest,
-    /// Addresses of the other city's servers at signing. Further ones are learned over the link.
+    /// Addresses of the other city's servers when the treaty was signed. Further addresses are learned over
+    /// the connection to that city.
     pub addresses: Vec<SocketAddr>,
     /// The queries that users of each city may send to the other.
     pub questions: BTreeSet<Question>,

@@ -54,7 +54,7 @@ impl fmt::Display for Unit {
     }
 }
 
-/// A node's standing order to remove a unit that it no longer owns.
+/// A record that requires a node to remove a unit that it no longer owns. It remains until the node confirms the removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
     pub unit: Unit,

@@ -18,8 +18,8 @@ impl Timestamp {
     }
 }
 
-/// The Raft index that granted a placement. A component that holds something for its owner refuses a lower
-/// epoch.
+/// The Raft index that granted a placement. It is a fencing token: a component refuses an epoch lower than
+/// the one that it has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 

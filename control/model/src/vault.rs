@@ -33,7 +33,7 @@ const RETRY_MS: u64 = 30 * 60 * 1000;
 pub struct VaultSettings {
     pub every_s: u64,
     pub keep_s: u64,
-    /// Only projects whose most sensitive class is one of these are sent.
+    /// A project is backed up to the partner only if its most sensitive data class is one of these.
     pub classes: BTreeSet<DataClass>,
 }
 
@@ -42,7 +42,7 @@ pub struct VaultSettings {
 pub struct Vault {
     pub settings: VaultSettings,
     pub added_at: Timestamp,
-    /// A backup was requested, and no run that started after the request has ended.
+    /// The Raft index of a pending backup request. Cleared when a backup run that started after the request ends.
     pub backup_request: Option<u64>,
     pub restore_request: Option<RestoreRequest>,
     pub last_backup: Option<VaultRun>,
@@ -53,7 +53,7 @@ pub struct Vault {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
-    /// The index of the request in the log.
+    /// The Raft index of the restore request.
     pub index: u64,
     /// Use only backups that the partner had stored by this time; `None` for the newest.
     pub to: Option<Timestamp>,
@@ -64,9 +64,9 @@ pub struct RestoreRequest {
 pub struct VaultRun {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
-    /// Number of volumes, databases and states that were saved or restored.
+    /// Number of objects that were saved or restored: volumes, databases and the city's state.
     pub objects: u64,
-    /// Bytes transferred over the link.
+    /// Bytes transferred between the two cities.
     pub bytes: u64,
     pub failed: u64,
     pub failures: Vec<VaultFailure>,
@@ -101,14 +101,14 @@ pub struct ChangeVault {
 pub enum VaultChange {
     /// Changes the settings, and also requests a backup.
     Set(VaultSettings),
-    /// Removes the vault. The stored backups stay, and stay listed.
+    /// Removes the vault. Its backups stay in the partner city, and stay listed as outside copies.
     Remove,
     BackUp,
     /// Restores every lost volume and database.
     Restore {
         to: Option<Timestamp>,
     },
-    /// Accepts backups of the city that has the treaty now.
+    /// Hosts a vault on `node`, for the backups of the city with which the named treaty is currently signed.
     Host {
         node: NodeId,
         quota_bytes: u64,
@@ -116,7 +116,7 @@ pub enum VaultChange {
     },
 }
 
-/// The kind of the operation that fills a lost volume from a generation.
+/// The operation kind that restores a lost volume from a vault backup in the format of release 0.3 (a *generation*).
 pub const VAULT_RESTORE_KIND: &str = "vault_restore";
 
 /// Parameters of the operation that restores a volume from a vault.
@@ -129,7 +129,7 @@ pub struct VaultVolume {
     pub data_bytes: u64,
 }
 
-/// A step of the node that runs a backup or a restore. Only release 0.3 reports `Sending` and `VolumeRestored`.
+/// A progress report from the node that runs a vault backup or restore. Only release 0.3 reports `Sending` and `VolumeRestored`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportVault {
     pub node: NodeId,
@@ -139,8 +139,8 @@ pub struct ReportVault {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultReport {
-    /// Lists volumes, databases or projects' settings before they are sent to the partner. Refused unless all
-    /// of them may be sent there.
+    /// Records volumes, databases or projects' settings as outside copies before they are sent to the
+    /// partner. Refused unless all of them may be sent there.
     Sending {
         subjects: Vec<Subject>,
         until: Timestamp,
@@ -154,12 +154,13 @@ pub enum VaultReport {
     Removed {
         before: Timestamp,
     },
-    /// A lost volume continues with an image that the node has; without one it is empty.
+    /// A lost volume is restored from `image`, which the reporting node has. Without an image, the volume restarts empty.
     VolumeRestored {
         volume: ResourceId,
         image: Option<(ImageId, ImageContent)>,
     },
-    /// A lost database starts again from backup files that the node has. `secret` gives their key and their password.
+    /// A lost database is restored from backup files that the reporting node has. `secret` provides the
+    /// encryption key and the password for those backups.
     DatabaseRestored {
         database: ResourceId,
         secret: WrappedSecret,
@@ -176,8 +177,8 @@ impl VaultSettings {
         Self { every_s: target.every_s, keep_s, classes: target.classes.clone() }
     }
 
-    /// Applies these settings to a backup target's, within the target's limits. If the interval is shorter
-    /// than a target allows, the vault requests the additional runs itself.
+    /// Returns the backup target settings `base` with these vault settings applied, clamped to a target's limits. If
+    /// the vault's interval is shorter than a target allows, the vault requests the additional runs itself.
     pub fn applied_to(&self, base: &TargetSettings) -> TargetSettings {
         let days = u16::try_from(self.keep_s.div_ceil(DAY_MS / 1000)).unwrap_or(u16::MAX);
         let is_unchanged = self.keep_s == Self::of_target(base).keep_s;

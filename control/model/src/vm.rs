@@ -31,7 +31,8 @@ use crate::{
 pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of keys in one VM's `authorized_keys`.
 pub const SSH_KEYS_MAX: usize = 20;
-/// The attribute among a VM's annotations that holds the password which its guest has posted, encrypted with its SSH key.
+/// Name of the annotation attribute that holds the password posted by a VM's guest. The password is encrypted
+/// with the VM's SSH key.
 pub const PASSWORD_ATTRIBUTE: &str = "password";
 
 /// The requested configuration of a VM.
@@ -54,13 +55,13 @@ pub struct VmSpec {
     pub mac: [u8; 6],
     /// Restricts placement to this zone.
     pub zone: Option<Name>,
-    /// No two VMs of one project and group share a node.
+    /// The VM's anti-affinity group: no two VMs of a project with the same group name share a node.
     pub anti_affinity: Option<Name>,
     pub restart: RestartPolicy,
     pub power: Power,
     /// Number of reboots requested so far.
     pub reboots: u64,
-    /// All VMs of one project and group share a node.
+    /// The VM's affinity group: all VMs of a project with the same group name run on one node.
     #[serde(default, with = "Since::<3>")]
     pub affinity: Option<Name>,
     #[serde(default, with = "Since::<3>")]
@@ -160,8 +161,8 @@ pub struct VmStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vm {
     pub id: VmId,
-    /// Shared, because the state's maps copy entire leaves of VMs while a reader holds a snapshot, and a spec
-    /// may carry 64 KiB of user data.
+    /// In an `Arc` so that copies are cheap. A spec may carry 64 KiB of user data, and the state's
+    /// copy-on-write maps copy many VM records for one change while a reader holds a snapshot.
     #[serde(with = "shared")]
     pub spec: Arc<VmSpec>,
     /// Incremented by every change of the spec that the VM's node has to apply.
@@ -224,12 +225,13 @@ impl Vm {
         self.placement.map(|placement| placement.node)
     }
 
-    /// The VM's live migration, until it is handed over or fails.
+    /// The VM's live migration in progress. `None` once the VM is handed over to the destination, or the migration has failed.
     pub fn migration(&self) -> Option<&Migration> {
         self.control.migration.as_deref().filter(|migration| migration.is_before_handover())
     }
 
-    /// Whether the VM was handed over to its node, which has not reported the outcome yet.
+    /// Whether a live migration has handed the VM over to the destination node, which has not yet reported
+    /// whether the guest resumed.
     pub fn is_resuming(&self) -> bool {
         self.control.migration.as_ref().is_some_and(|migration| migration.phase == MigrationPhase::Resuming)
     }

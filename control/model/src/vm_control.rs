@@ -21,7 +21,7 @@ pub struct VmControl {
     pub is_paused: bool,
     /// Every change by a user is refused until the VM is unlocked.
     pub is_locked: bool,
-    /// The restart in progress. It ends when the node reports that it has executed the VM's generation.
+    /// The restart in progress. It ends when the node reports that it has applied the current generation of the VM's spec.
     pub task: Option<VmTask>,
     pub resize: Option<Box<PendingResize>>,
     /// When the VM was first reported as running.
@@ -29,7 +29,7 @@ pub struct VmControl {
     /// The positions of the VM's additional volumes before the last change of a volume. Read them with
     /// `State::disk_slots`.
     pub disk_slots: Vec<Option<ResourceId>>,
-    /// A port was removed from the VM. If that was its last port, it gets no other NIC in its place.
+    /// A port was removed from the VM. If no port remains, the VM does not get a default NIC instead.
     pub has_lost_port: bool,
     /// The generation of the last change of the VM's hardware.
     pub hardware_generation: u64,
@@ -88,7 +88,7 @@ pub enum VmAction {
     PowerOff,
     /// Sets the timeout in seconds; `None` uses the city's setting.
     SetShutdownTimeout(Option<u32>),
-    /// Replaces the UEFI variables and TPM state of a guest that is off. A store without contents is reset.
+    /// Replaces the UEFI variables and TPM state of a guest that is off. If either is given without contents, it is reset.
     RestoreFirmware(Box<FirmwareStores>),
 }
 

@@ -34,9 +34,10 @@ pub struct SnapshotPart {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceVolume {
     pub id: ResourceId,
-    /// The volume's name at the time of the snapshot. If the volume is no longer attached, the VM's volume of
-    /// this name replaces it.
+    /// The volume's name at the time of the snapshot. If the volume is no longer attached, a revert uses the
+    /// VM's volume of this name instead.
     pub name: Name,
-    /// If the volume is no longer attached, the VM's boot volume replaces it, whatever its name.
+    /// The volume was the VM's boot volume. If it is no longer attached, a revert uses the VM's current boot
+    /// volume instead, whatever its name.
     pub is_root: bool,
 }

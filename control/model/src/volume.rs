@@ -40,7 +40,8 @@ pub struct Volume {
     pub vm: Option<VmId>,
     /// The volume's VM boots from it.
     pub is_root: bool,
-    /// How often the volume was reverted to the image that it was already based on.
+    /// Number of reverts to the image that the volume was already based on. Such a revert leaves `image`
+    /// unchanged, so this counter signals it.
     #[serde(default, with = "Since::<3>")]
     pub reverts: u64,
     /// Set if the volume holds a file system that the platform serves by NFS.
@@ -49,7 +50,7 @@ pub struct Volume {
     /// The replicas are to be encrypted with a key of the volume's project. This cannot be undone.
     #[serde(default, with = "Since::<3>")]
     pub is_encrypted: bool,
-    /// How often a check of the volume's replicas was requested.
+    /// Number of integrity checks of the volume's replicas that were requested so far.
     #[serde(default, with = "Since::<3>")]
     pub checks: u64,
     #[serde(default, with = "Since::<3>")]
@@ -104,7 +105,8 @@ impl Volume {
         }
     }
 
-    /// The image that the volume's replicas may need, unless it was [restored](VolumeStatus::restored_mib).
+    /// The base image from which the volume's replicas may read; `None` once the volume is flattened. The
+    /// replicas of a [restored](VolumeStatus::restored_mib) volume do not need it.
     pub fn base_image(&self) -> Option<ImageId> {
         self.image.filter(|_| self.flattening != Flattening::Done)
     }
@@ -122,16 +124,16 @@ pub struct VolumeStatus {
     pub head: Option<Placement>,
     /// Highest epoch that a head of this volume has ever had.
     pub epoch: Epoch,
-    /// Index of the last change to the set of in-sync replicas. A head's report is valid for the revision
-    /// that it acts on.
+    /// Raft index of the last change to the set of in-sync replicas. A head's report counts only if it is
+    /// based on this revision.
     pub revision: u64,
     pub contents: Contents,
     pub began_as: Option<FileDisk>,
-    /// Every in-sync replica has stored this flush mark or a later one.
+    /// The numbered flush that every in-sync replica has reached or passed.
     #[serde(default, with = "Since::<3>")]
     pub mark: Mark,
     /// What was known about the replicas' contents when the newest head was granted. `None` if the state
-    /// selected the replicas, as release 0.2 does.
+    /// machine, and not the head, chose which replicas to trust, as release 0.2 does.
     #[serde(default, with = "Since::<3>")]
     pub opened_as: Option<Contents>,
     /// Replicas in sync that the head does not use, because they may lack acknowledged writes.
@@ -143,7 +145,8 @@ pub struct VolumeStatus {
     /// The volume is being restored.
     #[serde(default, with = "Since::<4>")]
     pub fill: Option<Fill>,
-    /// The contents come from a backup with this much data, or from a [`Revert`] (0). The replicas do not use the volume's image.
+    /// Set if the volume was restored, so that its replicas do not use its image. Holds the amount of data in
+    /// the backup, or 0 if the contents come from a [`Revert`].
     #[serde(default, with = "Since::<4>")]
     pub restored_mib: Option<u64>,
     /// Snapshots, oldest first.
@@ -215,8 +218,8 @@ impl VolumeStatus {
         self.in_sync().filter(|node| self.replicas[node].storage.damaged_blocks > 0)
     }
 
-    /// The minimum flush mark that an in-sync replica must prove. Heads of release 0.2 write no marks, so
-    /// after such a head has closed, the file only has to exist.
+    /// The lowest flush mark that an in-sync replica must have stored. Heads of release 0.2 write no marks,
+    /// so after such a head has closed, the replica's file only has to exist.
     pub fn required_mark(&self) -> Mark {
         let was_closed = self.contents == Contents::Equal && self.epoch > Epoch(0);
         if was_closed { self.mark.max(Mark::UNMARKED) } else { self.mark }
@@ -232,18 +235,18 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// The mark of a newly created file.
+    /// The flush mark of a newly created replica file.
     pub const EMPTY: Self = Self { epoch: Epoch(0), flush: 0 };
-    /// The mark of a file that release 0.2 created.
+    /// The placeholder for a replica file created by release 0.2, which writes no flush marks.
     pub const UNMARKED: Self = Self { epoch: Epoch(0), flush: 1 };
 
-    /// The last mark of a head that closed gracefully.
+    /// The flush mark that a head writes last when it shuts down gracefully.
     pub fn closing(epoch: Epoch) -> Self {
         Self { epoch, flush: u64::MAX }
     }
 
-    /// Whether a replica with this mark has all writes up to `required`. Heads of release 0.2 write without
-    /// marking, so only a real mark can be required.
+    /// Whether a replica with this flush mark has all writes up to `required`. Always true if `required` is
+    /// `EMPTY` or `UNMARKED`, because heads of release 0.2 write data without storing marks.
     pub fn covers(self, required: Self) -> bool {
         required.epoch == Epoch(0) || self >= required
     }
@@ -278,7 +281,7 @@ impl std::fmt::Display for Defect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDisk {
     pub vm: VmId,
-    /// The epoch of the VM's placement on that server.
+    /// The epoch of the VM's placement on the server that has the file.
     pub epoch: Epoch,
     /// The epoch of the replica that the file became.
     pub replica: Epoch,
@@ -326,7 +329,7 @@ pub struct ReplicaStorage {
     pub damaged_blocks: u64,
     /// Blocks repaired since the file was created.
     pub repaired_blocks: u64,
-    /// The newest of the volume's [checks](Volume::checks) that is complete.
+    /// The number of the last requested [integrity check](Volume::checks) that this replica has completed.
     pub checked: u64,
     /// The file is in the platform's format, and does not depend on a base image.
     pub is_standalone: bool,

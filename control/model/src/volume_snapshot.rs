@@ -17,7 +17,7 @@ pub const SNAPSHOTS_MAX: usize = 32;
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
 /// A volume keeps the snapshots of this many exports.
 pub const EXPORT_SNAPSHOTS_MAX: usize = 2;
-/// Lifetime of a snapshot that no image has claimed, long enough to outlast the syncs of a share.
+/// Lifetime of a snapshot that no image owns yet. It is long enough for a share's file system syncs to finish.
 const UNCLAIMED_MS_MAX: u64 = 15 * 60_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct VolumeSnapshot {
     pub holders: BTreeSet<NodeId>,
     /// The snapshot is removed once its image has a copy of the data.
     pub is_leaving: bool,
-    /// The space that the snapshot uses on its first holder, to within an eighth.
+    /// The space that the snapshot uses on the first node of `holders`, accurate to within an eighth.
     pub saved_mib: u64,
 }
 
@@ -46,7 +46,7 @@ pub enum SnapshotOwner {
         live: u64,
         next: u64,
     },
-    /// The source of a download in a project's export. It is removed when this operation ends.
+    /// The snapshot is downloaded as part of a project's export. It is removed when the given download operation ends.
     Export(OperationId),
 }
 
@@ -71,7 +71,7 @@ pub enum SnapshotReport {
     /// The node is about to take the snapshot. It is recorded first, because replicas remove snapshots that
     /// the state does not list.
     Begin(SnapshotOwner),
-    /// The replicas have taken the snapshot. Ignored if the volume has had a newer head.
+    /// The replicas on `holders` have taken the snapshot. Ignored if the volume has had a head newer than `head`.
     Taken {
         head: Epoch,
         holders: BTreeSet<NodeId>,
@@ -91,7 +91,8 @@ pub enum SnapshotReport {
     RevertChecked {
         head: Epoch,
     },
-    /// Cancels a revert that is not checked yet. A checked revert is retried.
+    /// The revert has failed. It is cancelled if it has not passed its initial check (`RevertChecked`).
+    /// Otherwise it may have written data, and is retried.
     RevertFailed {
         head: Epoch,
         fault: RevertFault,
@@ -105,15 +106,15 @@ pub enum SnapshotReport {
 /// image. Nothing else uses the volume meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revert {
-    /// A [snapshot](VolumeSnapshot::id), or an image.
+    /// The source of the new contents: a [snapshot](VolumeSnapshot::id), or an image.
     pub id: ImageId,
     /// The volume that has the snapshot; `None` if `id` is an image with a file.
     pub of: Option<ResourceId>,
-    /// The Raft index of the revert's command. If a command reverts several volumes, none is written until
-    /// all of them have passed their check.
+    /// The Raft index of the revert's command, which groups the volumes that one command reverts. None of
+    /// them is written until all have passed the check for a readable source and enough space.
     pub group: u64,
-    /// The revert has passed its check, and may write. Set from the start if the volume has no contents to
-    /// return to.
+    /// The source was found readable and the space sufficient, so the revert may write. Set from the start if
+    /// the volume has no contents that cancelling the revert could preserve.
     pub is_checked: bool,
     /// The replicas started empty, so zeros need not be written.
     pub is_blank: bool,

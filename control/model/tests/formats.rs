@@ -15,10 +15,12 @@ use quote::ToTokens;
 use scp_model::{Level, released::FORMATS};
 use syn::{Attribute, Fields, Item};
 
-/// Log entries, snapshots, audit notes and answers consist of these types and of what they contain.
+/// The top-level stored types: those of Raft log entries, state snapshots, audit notes and command responses.
+/// Every other stored type is contained in one of them.
 const ROOTS: [&str; 4] = ["Proposal", "Row", "AuditNote", "Answer"];
 
-/// Types of messages, and of the configuration that nodes derive. They are not stored, but have the names of stored types.
+/// Types that are not stored, but have the same name as a stored type. They belong to messages, or to the
+/// configuration that nodes derive.
 const NAMESAKES: [(&str, &str); 7] = [
     ("app/order.rs", "Work"),
     ("network/node.rs", "Policy"),
@@ -175,7 +177,8 @@ fn frozen() -> (Types, BTreeMap<(String, String), u32>) {
     (types, levels)
 }
 
-/// Why the release of level `released` would misread a type, if it would.
+/// Compares a type's released form (`then`) with its current one (`now`). Returns why the release of format
+/// level `released` would misread it, if it would.
 fn departure(then: &Type, now: Option<&Type>, released: u32) -> Option<String> {
     let Some(now) = now.filter(|now| (now.is_enum, &now.attributes) == (then.is_enum, &then.attributes))
     else {

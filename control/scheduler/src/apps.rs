@@ -39,11 +39,13 @@ use crate::{
     routing,
 };
 
-/// Time that a draining instance keeps its network; its requests get more time afterwards. Routers react in milliseconds.
+/// How long a draining instance keeps its network before it is removed. Routers stop sending it new requests
+/// within milliseconds; requests still in progress get more time afterwards.
 pub const DRAIN_MS: u64 = 10_000;
 /// Drain time of a persistent instance. The router holds new requests, and the node lets running ones finish.
 const PERSISTENT_DRAIN_MS: u64 = 250;
-/// How long a node may restart an instance's process without success.
+/// How long an instance may stay unhealthy, while its node restarts its process, before the scheduler gives
+/// up on it. A live release gets longer if the cause is probably a slow database or share.
 const UNHEALTHY_MS: u64 = 120_000;
 /// Time allowed for fetching and unpacking a release, in addition to the health check's timeout.
 const FETCH_MS: u64 = 10 * MINUTE_MS;
@@ -56,7 +58,8 @@ const RELEASE_MS: u64 = 60 * MINUTE_MS;
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The pause before a failed instance is replaced.
 const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
-/// Number of initial failures with short pauses. They often have a passing cause, such as a full disk.
+/// Below this number of failures, a failed instance is replaced after the shorter `EARLY_RETRY` delay. Early
+/// failures often have a temporary cause, such as a full disk.
 const EARLY_FAILURES: u32 = 24;
 const EARLY_RETRY: Backoff = Backoff::from_millis(2_000, 16_000);
 /// How long the load must have been high before an instance is added, and low before one is removed.

@@ -24,10 +24,10 @@ use crate::{
     rank::{ImageDistance, Rank},
 };
 
-/// A round evaluates up to this many times its number of nodes before it sorts them, because sorting costs
-/// about as much. Most rounds place one VM or none, and never sort.
+/// Average number of checks per node after which a scheduler round stops scanning all nodes and builds a
+/// sorted index, which costs about as much. Most rounds place one VM or none, and never sort.
 const LOOKS_PER_NODE: usize = 4;
-/// Number of quick rejections, of nodes without capacity, that cost as much as one full check of a node.
+/// Skipping this many nodes for lack of capacity (a *glance* each) costs as much as one full check of a node (a *look*).
 const GLANCES_PER_LOOK: usize = 8;
 
 /// An anti-affinity group. Its name is unique only within its project.
@@ -75,9 +75,9 @@ pub(crate) struct Board<'a> {
     order: Option<Order>,
     /// For each image, the nodes with a complete replica, and those that are fetching one.
     copies: BTreeMap<ImageId, [Order; 2]>,
-    /// VMs that this round treats as removed from the node on which the state still has them.
+    /// VMs whose resources this scheduler round counts as free (see `lift`), although the state still has them on their nodes.
     lifted: BTreeSet<VmId>,
-    /// Members of groups that this round placed.
+    /// The VMs that this scheduler round has placed, with their nodes, by anti-affinity group.
     bound: BTreeMap<Group<'a>, Vec<(NodeId, &'a Vm)>>,
 }
 
@@ -142,7 +142,7 @@ impl<'a> Board<'a> {
         let (mut best, mut looks): (Option<Rank>, _) = (None, self.slots.len().div_ceil(GLANCES_PER_LOOK));
         for slot in self.slots.iter().filter(|slot| slot.free.holds(needs)) {
             looks += 1;
-            // Check whether the node has the image only where that can change the result.
+            // First rank the node as if it had the image. If it loses even then, the image lookup can be skipped.
             let at_best = Rank::new(zone_mates[slot.zone], ImageDistance::Held, slot, needs);
             if best.is_some_and(|best| best < at_best) {
                 continue;
@@ -230,8 +230,8 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Frees a placed VM's resources for the rest of the round. A node's free resources are capped at what it
-    /// offers, even if it is overallocated, because the ranking could not distinguish larger shares.
+    /// Counts a placed VM's resources as free for the rest of the scheduler round. A node's free resources are capped
+    /// at its total, even if it is overallocated, because the ranking cannot represent more than 100% free.
     pub(crate) fn lift(&mut self, vm: &'a Vm) {
         let Some(node) = vm.node() else { return };
         let Some(offered) = self.slot(node).map(|slot| slot.offered) else { return };
@@ -263,7 +263,7 @@ impl<'a> Board<'a> {
         self.slots.binary_search_by_key(&node, |slot| slot.node.id).ok()
     }
 
-    /// Returns the other placed VMs of the VM's group, with their nodes.
+    /// Returns the other placed VMs of the VM's anti-affinity group, with their nodes.
     fn mates(&self, vm: &'a Vm) -> impl Iterator<Item = (NodeId, &'a Vm)> {
         let state = self.state;
         let there = group_of(vm).into_iter().flat_map(move |(project, name)| state.group(project, name));
@@ -280,7 +280,7 @@ impl<'a> Board<'a> {
         there.chain(bound.into_iter().flatten().copied()).filter(|(_, mate)| mate.id != vm.id)
     }
 
-    /// Returns another VM of the same group that is on the node.
+    /// Returns another VM of the same anti-affinity group that is on the node.
     fn rival(&self, vm: &'a Vm, node: NodeId) -> Option<&'a Vm> {
         let (project, name) = group_of(vm)?;
         let there = self.state.group_on(project, name, node).map(|mate| (node, mate));

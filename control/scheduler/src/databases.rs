@@ -31,14 +31,14 @@ use crate::{
 const FAILING_MS: u64 = 10_000;
 /// After this long, a switchover that cannot succeed becomes a failover.
 const STOP_MS: u64 = 10_000;
-/// Like `STOP_MS`, for a switchover whose members are still stopping. Clients may take 4 s, and moving
-/// sessions wait for 30 s.
+/// After this long, a switchover whose members are still stopping becomes a failover. It exceeds the 4 s that
+/// open transactions get to finish, and is below the 30 s that sessions wait for the new primary.
 const SLOW_STOP_MS: u64 = 20_000;
-/// Minimum time that a database in the trash stays awake after its last change, so that its primary can move
-/// and report its backups.
+/// Minimum time that the engines of a database in the trash keep running after its last change, so that its
+/// primary can move and report its backups.
 const AWAKE_MS_MIN: u64 = 90_000;
-/// How long a database in the trash that is awake keeps the others waiting. It stays awake afterwards, because
-/// it may only be large.
+/// Databases in the trash are started one at a time when their data has to move. After this long the next one
+/// may start, but the first keeps running, because it may just be large.
 const TURN_MS: u64 = 10 * 60_000;
 
 pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
@@ -91,8 +91,8 @@ fn next_step<'a>(
     is_planned.map(replace).or_else(member)
 }
 
-/// Plans the next step for databases in the trash. They are dormant, except while their members or backups
-/// have to move, and they wake one after another.
+/// Plans the next step for databases in the trash. Their engines are stopped (dormant), except while their
+/// members or backups have to move. They are started for that one database at a time.
 fn next_step_in_trash<'a>(
     trashed: &[(ResourceId, &DatabaseStatus)],
     round: &Round<'a>,
@@ -109,7 +109,8 @@ fn next_step_in_trash<'a>(
         if step.is_some() {
             return step;
         }
-        // A failing primary must not keep other databases dormant, although each failover resets `since`.
+        // A running database delays the dormant ones for `TURN_MS`, unless its primary is failing: each
+        // failover resets `since`, so it would delay them forever.
         is_turn_taken |= round.view.now.since_ms(status.since) < TURN_MS
             && !status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Failing));
     }
@@ -125,7 +126,8 @@ fn next_step_in_trash<'a>(
     Some(set(*id, status, false))
 }
 
-/// Whether the database's engines have pending work that no scheduler command represents yet.
+/// Whether the database's engines still have work to do: choosing or moving the primary, syncing or removing
+/// a member, or moving backups.
 fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> bool {
     let Some(primary) = status.primary else { return true };
     let is_up = |node: &NodeId| round.state.nodes.get(node).is_some_and(Node::is_up);

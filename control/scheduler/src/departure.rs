@@ -41,7 +41,8 @@ impl Round<'_> {
         node.is_up() && is_temporary && !self.is_misplaced(unit, node.id)
     }
 
-    /// All units that are to be moved off a node. Costs nothing for a node that keeps them.
+    /// All units that are to be moved off a node. Its units are scanned only if the node is being vacated or
+    /// holds misplaced data.
     pub(crate) fn leaving(&self, node: &Node) -> impl Iterator<Item = Unit> {
         let is_affected = self.is_vacated(node) || self.misplaced.contains_key(&node.id);
         let units = is_affected.then(|| self.state.units_on(node.id)).into_iter().flatten();

@@ -38,8 +38,8 @@ use crate::{
 /// other nodes. With two, one makes progress while the other waits for its image.
 pub const DRAIN_MOVES_MAX: usize = 2;
 
-/// Plans at most `room` commands that move VMs off their nodes. Each VM's destination is reserved on the
-/// board, so that no more VMs are moved than fit elsewhere.
+/// Plans at most `room` commands that move VMs off their nodes. Capacity on each VM's destination is reserved
+/// in `board`, so that no more VMs are moved than fit elsewhere.
 pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let Round { state, view, .. } = round;
     // Computed lazily, because neither is needed in the usual case that no node is down or draining.
@@ -54,8 +54,8 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
             false if braked.contains(&node.id) || !round.is_lost(node) => continue,
             false if state.evacuation_hold(node, view.now).is_some() => continue,
             false => state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).collect(),
-            // Skip a draining node that is suspected: it could not confirm the removals. If it turns out to
-            // be lost, the brake applies to it as to any other node.
+            // Skip a draining node that is suspected to be down, because it could not confirm that its VMs are removed.
+            // If it turns out to be lost, the brake on mass evacuations applies to it as to any other node.
             true if round.is_suspected(node.id) => continue,
             true => movable(state, &waiting, vms_among(state, round.leaving(node))),
         };
@@ -89,8 +89,8 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
     commands
 }
 
-/// Returns the commands that evacuate a VM. If its node is down, they also bind it, because there is nothing
-/// to wait for and the chosen place could otherwise be taken. A draining node must first confirm the removal.
+/// Returns the commands that evacuate a VM. If its node is down, they also bind the VM to its new node, before something else
+/// takes that capacity. If its node is draining, the binding has to wait until that node confirms the VM's removal.
 fn send_away<'a>(round: &Round<'a>, vm: &'a Vm, board: &mut Board<'a>) -> Vec<Command> {
     let Some(placement) = vm.placement else { return Vec::new() };
     // If no other node has the VM's disk, the VM can only run again when its node returns, so leave it there.

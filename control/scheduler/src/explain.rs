@@ -100,7 +100,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     Some(CopiesExplanation { summary, nodes, remedy: is_stuck.then(|| remedy(state, &board, new)) })
 }
 
-/// Returns the summary and the remedy.
+/// Returns a summary of where a volume's replicas or a database's members are, and the suggested remedy.
 fn judge_copies<'a>(
     board: &Board<'a>,
     copies: Replicated<'a>,

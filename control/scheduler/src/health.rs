@@ -52,7 +52,7 @@ pub const SILENCE_LEADER_MS: u64 = 2_100;
 /// switches fail within seconds, whereas two independent servers rarely fail within a minute.
 pub const VANISHING_MS: u64 = 60_000;
 
-/// Evacuation is held back if one event took more than this percentage of the nodes.
+/// Evacuation is held back if more than this percentage of the nodes were lost in one failure event.
 pub const BRAKE_PERCENT: usize = 30;
 
 /// How long the last node of a mass failure must have been silent before evacuation starts, in milliseconds.

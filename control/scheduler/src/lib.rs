@@ -139,7 +139,8 @@ pub(crate) struct Round<'a> {
     state: &'a State,
     view: &'a View,
     suspected: BTreeSet<NodeId>,
-    /// Nodes declared up in this round. VMs must then wait for those nodes' pending removals.
+    /// Nodes that this scheduler round marks up. A VM that was evicted from one of them is not placed until
+    /// that node has removed it.
     rising: BTreeSet<NodeId>,
     /// Holdings that violate their data policy, by node. Usually empty.
     misplaced: BTreeMap<NodeId, BTreeSet<Holding>>,
@@ -153,7 +154,7 @@ impl Round<'_> {
         self.suspected.contains(&node)
     }
 
-    /// Whether a VM may be bound once this round's declarations are applied.
+    /// Whether a VM may be bound to a node. It may not if a node that this scheduler round marks up still has to remove it.
     fn may_bind(&self, vm: &Vm) -> bool {
         let rises = |node: NodeId| self.rising.contains(&node);
         self.state.may_bind(vm) && !self.state.evictions_of(vm.id).any(|it| !it.is_inert && rises(it.node))

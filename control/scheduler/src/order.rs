@@ -38,13 +38,14 @@ type At = usize;
 #[derive(Debug, Clone)]
 pub(crate) struct Order {
     classes: Vec<Class>,
-    /// The class of each slot, or `None` if the node accepts no VMs.
+    /// For each node's slot, the index of its class (nodes of equal zone, accelerator and size); `None` if
+    /// the node accepts no VMs.
     class_of: Vec<Option<usize>>,
 }
 
 #[derive(Debug, Clone)]
 struct Class {
-    /// A representative slot of the class. All its slots have the same zone and size.
+    /// One node's slot that represents this class of nodes, all of which have the same zone and size.
     like: At,
     /// There is at least one chunk, and no chunk is empty.
     chunks: Vec<Chunk>,
@@ -57,7 +58,7 @@ struct Chunk {
     free_max: Resources,
 }
 
-/// An entry that sorts like the rank, ignoring the image.
+/// A node's entry in the sorted index. Entries sort like the nodes' `Rank`s, ignoring whether a node has the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     memory: Reverse<u64>,
@@ -167,7 +168,7 @@ impl Order {
         part
     }
 
-    /// Appends a class with these entries, which must be sorted.
+    /// Appends a class of similar nodes with these entries, which must be sorted.
     fn append(&mut self, entries: Vec<Entry>) {
         let Some(like) = entries.first().map(|entry| entry.at) else { return };
         entries.iter().for_each(|entry| self.class_of[entry.at] = Some(self.classes.len()));
@@ -175,7 +176,7 @@ impl Order {
         self.classes.push(Class { like, chunks });
     }
 
-    /// Updates the order after a slot's free resources changed from `before` to `after`.
+    /// Updates the sorted index after a node's free resources changed from `before` to `after`.
     pub(crate) fn moved(&mut self, at: At, before: &Slot<'_>, after: &Slot<'_>) {
         let Some(class) = self.class_of[at] else { return };
         let class = &mut self.classes[class];
@@ -195,8 +196,8 @@ pub(crate) struct Walk<'w, 'a> {
 }
 
 impl Walk<'_, '_> {
-    /// Visits the nodes whose distance to the VM's image is `image`. Nodes with a shorter distance have
-    /// already been visited.
+    /// Visits the nodes in `order`, ranking each as if the VM's image were present, being fetched or absent
+    /// there, as `image` says. Nodes on which the image is more readily available have already been visited.
     pub(crate) fn through(&mut self, order: &Order, image: ImageDistance) {
         order.classes.iter().for_each(|class| self.class(class, image));
     }
@@ -206,11 +207,11 @@ impl Walk<'_, '_> {
         if self.vm.spec.zone.as_ref().is_some_and(|zone| *zone != like.node.profile.zone) {
             return;
         }
-        // With at most `PARTS` vCPUs, different amounts give different shares, so entries sort exactly as
-        // their ranks do.
+        // Ranks round vCPU usage to one part in `PARTS`. On nodes with at most that many vCPUs the rounding
+        // creates no ties, so entries sort exactly as their ranks do.
         let exact = like.offered.vcpus <= PARTS;
         let needs = self.board.needs(self.vm);
-        // The amount of free memory for which the best node has already been seen.
+        // Nodes with this amount of free memory are skipped, because the best of them has already been seen.
         let mut settled = None;
         for chunk in &class.chunks {
             if settled.is_some_and(|memory| chunk.is_of(memory)) || !chunk.free_max.holds(needs) {

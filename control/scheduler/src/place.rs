@@ -35,8 +35,8 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
                 board.bind(vm, node);
                 commands.push(Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation }));
             }
-            // A size that fits nowhere is remembered only if no group or residency policy applies, because
-            // policies differ between projects.
+            // Remember that this size fits nowhere, but only if no affinity or anti-affinity group and no
+            // residency policy applies. Otherwise another VM of the same size might still fit.
             None if is_in_no_group && state.residency.projects.is_empty() => {
                 unfit.insert(needs);
             }

@@ -68,14 +68,14 @@ impl Rank {
         }
     }
 
-    /// Returns the leading fields of the rank. They are a lower bound for all nodes of the same class that
-    /// have the same total memory, no more free memory and no nearer image.
+    /// Returns the leading fields of the rank. They are a lower bound for the rank of any node with the same
+    /// zone, accelerator and size that has no more free memory and would not get the image sooner.
     pub(crate) fn bound(self) -> (usize, bool, u64, ImageDistance, u64) {
         (self.zone_mates, self.is_emulated, self.memory_taken_eighths, self.image, self.memory_taken_ppm)
     }
 }
 
-/// Denominator in which shares are expressed.
+/// Denominator of the utilisation ratios in a rank: they are in parts per million.
 pub(crate) const PARTS: u64 = 1_000_000;
 
 fn taken_ppm(free: u64, offered: u64) -> u64 {

@@ -40,7 +40,8 @@ pub(crate) enum Data<'a> {
 pub(crate) struct Replica {
     pub(crate) node: NodeId,
     pub(crate) has_everything: bool,
-    /// The replica must be removed for a reason specific to its kind.
+    /// The replica must be removed because its disk is being removed or is faulty, or because it is a
+    /// database member that is marked as leaving.
     pub(crate) is_unwanted: bool,
     pub(crate) is_removable: bool,
     /// Tie-breaker between replicas with the same contents. The one with the smallest value is removed first.
@@ -116,8 +117,8 @@ impl<'a> Replicated<'a> {
         let first = spare.min_by_key(|replica| {
             let is_up = round.state.nodes.get(&replica.node).is_some_and(|node| node.is_up());
             let shares_san = self.shares_san(round.state, replica.node);
-            // Prefer to keep a replica that is not on a shared SAN, unless its node is down, so that it
-            // cannot replace the others.
+            // Prefer to keep a replica that shares no SAN with another replica. It loses that preference
+            // while its node is down, because it then cannot stand in for the replicas on the SAN.
             let is_apart =
                 !shares_san && (is_up || !replicas.iter().any(|it| self.shares_san(round.state, it.node)));
             (stays(replica), replica.has_everything, is_apart, replica.usefulness)

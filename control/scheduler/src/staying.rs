@@ -26,7 +26,7 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
             Unit::Vm(vm) => obstacle(state, &mut board, state.compute.vms.get(&vm)?, node),
             Unit::Member(database) => obstacle_of_primary(state, &mut board, database, node),
             Unit::Instance(key) => obstacle_of_instance(state, &mut board, key, node),
-            // A drain does not wait for replicas and heads.
+            // Volume replicas and heads never block a drain.
             Unit::Replica(_) | Unit::Head(_) => None,
         };
         Some(Staying { unit, why: why? })
@@ -34,8 +34,8 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
     staying.collect()
 }
 
-/// Why a database's primary has to stay on the node. If a new member can take over, its place is reserved on
-/// the board.
+/// Why a database's primary has to stay on the node. If a new member can take over, capacity for it is
+/// reserved in `board`.
 fn obstacle_of_primary<'a>(
     state: &'a State,
     board: &mut Board<'a>,
@@ -52,8 +52,8 @@ fn obstacle_of_primary<'a>(
     database.place(board, |_| false).is_none().then(|| no_place(board, from, database))
 }
 
-/// Why the last healthy instance of an application has to stay. If a replacement fits, its place is reserved
-/// on the board.
+/// Why the last healthy instance of an application has to stay. If a replacement fits, capacity for it is
+/// reserved in `board`.
 fn obstacle_of_instance<'a>(
     state: &'a State,
     board: &mut Board<'a>,
@@ -71,7 +71,7 @@ fn obstacle_of_instance<'a>(
     (!has_others && instance.draining_since.is_none()).then(|| no_place(board, from, new))
 }
 
-/// Why a VM cannot leave. If it can, its place is reserved on the board, leaving less room for the next VM.
+/// Why a VM cannot leave its node. If it can, capacity on its destination is reserved in `board`, leaving less for the next VM.
 fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, vm: &'a Vm, from: NodeId) -> Option<String> {
     if let Some(volume) = state.lost_volume(vm.id) {
         return Some(format!("all in-sync replicas of its volume {} are down", volume.name));

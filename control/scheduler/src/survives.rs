@@ -23,8 +23,8 @@ use crate::{
 /// The failures that the city can survive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Survival {
-    /// Number of nodes that can be lost at once while the quorum holds and all VMs find a place. It is at
-    /// most 1, because only that case is proven.
+    /// Number of nodes that can be lost together while the quorum holds and all VMs fit on the remaining
+    /// nodes. It is at most 1, because only the loss of a single node is evaluated.
     pub nodes: u64,
     /// Number of further voters that can be lost.
     pub voters: u64,

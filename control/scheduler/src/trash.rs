@@ -85,8 +85,8 @@ fn oldest_on<'a>(
     entries.min_by_key(|entry| (entry.trashed.as_ref().map(|it| it.deleted_at), entry.key()))
 }
 
-/// Whether any unit may be waiting for capacity. This cheap test lets most rounds skip a second, hypothetical
-/// plan.
+/// Whether any unit may be waiting for capacity. This cheap test lets most scheduler rounds skip planning a
+/// second time with the trash's capacity freed.
 fn may_be_waiting(round: &Round<'_>) -> bool {
     let state = round.state;
     let is_in_use = |unit: Unit| !state.is_trashed(unit.subject());

@@ -13,8 +13,8 @@ pub struct View {
     /// When this node became leader.
     pub leader_since: Timestamp,
     /// Nodes that are marked up but have sent the leader no heartbeat for a second or more, with the evidence
-    /// so far. Pass all of them early: the scheduler decides what evidence suffices, and the brake also
-    /// counts nodes for which it does not suffice yet.
+    /// so far. Include every such node, however weak the evidence: the scheduler decides what suffices, and
+    /// counts all of them to detect a mass failure.
     pub suspicions: Vec<Suspicion>,
     /// Nodes that are responding now. Those that are marked down are marked up again.
     pub heard: BTreeSet<NodeId>,

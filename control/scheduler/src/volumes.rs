@@ -85,8 +85,8 @@ fn next_step<'a>(
     })
 }
 
-/// Whether the node's replica has the volume's snapshots, so that a move can finish. A missing snapshot of a
-/// release delays the move only for a while, because users cannot delete it.
+/// Whether the node's replica has the volume's snapshots, so that a replica move can finish. A missing snapshot of an
+/// application release delays the move only for a while, because users cannot delete such a snapshot to unblock it.
 fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync_since: Timestamp) -> bool {
     const RELEASE_SNAPSHOT_WAIT_MS: u64 = 10 * 60_000;
     let mut missing = status
@@ -98,7 +98,8 @@ fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync
             && missing.all(|it| matches!(it.owner, SnapshotOwner::Release { .. }))
 }
 
-/// Whether a replica is lost with its disk, or fits on another disk of the same node.
+/// Whether a replica is to be recreated on another disk of the same node: its current disk is faulty, or
+/// another disk has space for it.
 fn moves_within(state: &State, id: ResourceId, volume: &Volume, node: NodeId, disk: DiskId) -> bool {
     let is_lost = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let has_room = |node: &Node| {

@@ -205,7 +205,8 @@ fn replicas_on_one_san_are_one_failure_domain() {
     let first: Vec<String> = copies(&town).into_keys().collect();
     first.iter().for_each(|name| put_on_san(&mut town, name, "netapp"));
     assert_eq!(town.state.on_one_san().count(), 1);
-    // Follow the warning's remedy. The replica that is removed must be one of the two on the SAN.
+    // Do what the warning about replicas on one SAN advises: add a third replica, then return to two. The
+    // replica that is removed must be one of the two on the SAN.
     set_replicas(&mut town, 3);
     set_replicas(&mut town, 2);
     assert_eq!(town.state.on_one_san().count(), 0);

@@ -39,7 +39,8 @@ fn database(encryption: Encryption) -> Spec {
     Spec::Database(Database { encryption, ..town::postgres(3, 256) })
 }
 
-/// Runs one round. Like the driver, a member requests a restart, and is encrypted once that is granted.
+/// Runs one scheduler round, and simulates the database driver: a member requests a restart, and is encrypted
+/// once the restart is granted.
 fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
     town.pass_ms(1_000);
     town.schedule(town.node("n1"));

@@ -143,7 +143,8 @@ fn unverified() -> MemberHealth {
 fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
     let (mut town, former, [first, second]) = serving();
     town.rise_to(4);
-    // The first report starts the choice, and the second one has its revision.
+    // Report twice. The first report starts the choice of a new primary, and with it a new revision; only the
+    // second report is valid for that revision.
     report_health(&mut town, former, halted(5), unverified());
     report_health(&mut town, former, halted(5), unverified());
     report(&mut town, first, halted(5));

@@ -38,7 +38,8 @@ impl AlertQueue {
         self.absent_since = absent.collect();
     }
 
-    /// The warnings of `present` to announce to a recipient who has received `sent`, with the time of their first observation.
+    /// The warnings in `present` that are due to be sent to a recipient, each with the time of its first
+    /// observation. `sent` holds the warnings that the recipient already has.
     pub fn begun<'a>(
         &self,
         present: &[&'a str],

@@ -48,7 +48,7 @@ pub fn requester(actor: Actor) -> Option<UserId> {
 }
 
 impl State {
-    /// The rule that applies to a project or to the city: its owner and its approvers.
+    /// The two-person rule that applies to a project or to the city: the rule's owner and its approvers.
     pub fn two_person_rule(
         &self,
         project: Option<ProjectId>,
@@ -72,7 +72,8 @@ impl State {
         )
     }
 
-    /// The request, approval or emergency access that an actor has for a need. A valid one comes first.
+    /// The actor's unexpired request, approval or emergency access that matches `need`, with its number. One
+    /// that is already valid is preferred.
     pub fn approval_for(
         &self,
         actor: Actor,
@@ -111,8 +112,8 @@ impl State {
         self.approval_needs(actor, unamended(command)).into_iter().map(covering).collect()
     }
 
-    /// Whether the command is a step of a test restore, or of the restore that has created its project. These
-    /// need no approval: they show their actor no data, and could not be approved in time.
+    /// Whether the command is a step of a test restore, or of a restore that has itself created the command's
+    /// project. Such steps need no approval: they show the user no data, and could not be approved in time.
     fn is_blind_restore(&self, command: &Command) -> bool {
         let Command::Amend(amend) = command else { return false };
         let operation = amend.fence.and_then(|it| self.operations.running.get(&it.operation));
@@ -172,7 +173,7 @@ impl State {
         let project = self.project_of_command(command).filter(|it| self.tenancy.projects.contains_key(it));
         let Some(project) = project.or_else(|| self.deleted_project_of(command)) else { return needs };
         let own = self.project_need(project, command);
-        // An approved deletion or policy change discloses nothing.
+        // A deletion or policy change that has its own approval discloses no data, so it needs no approval for access as well.
         let is_covered = own.is_some()
             || is_upkeep(command)
             || self.describes_project(command)
@@ -300,7 +301,8 @@ impl State {
     }
 
     fn changed_rule(&self, set: &SetTwoPersonRule) -> Option<String> {
-        // A rule whose approvers were all deleted is still on.
+        // An empty set switches the rule off. That is a change even if all of the rule's approvers were
+        // deleted, because such a rule is still in force.
         if self.tenancy.approvers.get(&set.project) == Some(&set.approvers).filter(|it| !it.is_empty()) {
             return None;
         }
@@ -315,7 +317,7 @@ impl State {
         })
     }
 
-    /// Actions that only the city's rule guards.
+    /// The approval needed for an action that only the city's two-person rule guards.
     fn city_need(&self, command: &Command) -> Option<ApprovalNeed> {
         let subject = subject_of(command);
         let (action, subject, what) = match command {
@@ -356,7 +358,7 @@ impl State {
         self.need(None, action, subject, what)
     }
 
-    /// Describes a change that sends more to a partner city, or keeps less there.
+    /// Describes a vault change that sends more data to a partner city, or retains fewer backups there.
     fn changed_vault(&self, change: &ChangeVault) -> Option<(Guarded, String)> {
         let (city, before) = (&change.city, self.residency.vaults.get(&change.city).map(|it| &it.settings));
         let after = match &change.change {
@@ -387,8 +389,8 @@ impl State {
         ))
     }
 
-    /// The approvals needed to change a country's legal basis: one for each rule with a project whose data
-    /// may then be in that country, or stay there longer.
+    /// The approvals needed to change a country's legal basis. Each two-person rule must approve if the
+    /// change lets the data of one of its projects be in that country, or stay there longer.
     fn legal_basis_needs(&self, set: SetLegalBasis) -> Vec<ApprovalNeed> {
         let SetLegalBasis { country, basis } = set;
         let (before, after) = (
@@ -429,7 +431,8 @@ pub(crate) fn unamended(command: &Command) -> &Command {
 /// data.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn is_upkeep(command: &Command) -> bool {
-    // Each step of an operation is guarded by itself, but a cancellation deletes.
+    // Changing an operation needs no approval, because each of its steps is checked separately. Cancelling is
+    // the exception: it deletes what the operation has created.
     if let Command::ChangeOperation(it) = command {
         return it.change != scp_model::operation::OperationChange::Cancel;
     }
@@ -444,7 +447,8 @@ fn is_upkeep(command: &Command) -> bool {
     )
 }
 
-/// Whether `after` forbids all that `before` does, judged by the clauses alone: `PT` does not count as a part of `eea`.
+/// Whether the data rules `after` forbid everything that `before` forbids. Places are compared literally: the
+/// country `PT` does not count as a part of `eea`.
 pub(crate) fn is_as_strict(after: &DataRules, before: &DataRules) -> bool {
     let is_kept = |old: &Clause| {
         after.policy.clauses.iter().any(|new| new.class <= old.class && new.places.is_subset(&old.places))

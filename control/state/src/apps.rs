@@ -32,8 +32,8 @@ pub fn takes_of_instance(template: &Template, job: Job) -> Resources {
         Job::Web(_) => template.total_memory_mib(),
         Job::Release => template.memory_mib,
         Job::Task(_) => template.memory_limits_mib().max().unwrap_or(template.memory_mib),
-        // A stage job reserves no memory: it runs no tenant's program, and must fit beside the instance that
-        // it replaces.
+        // A job that only stages a release's files reserves no memory: it runs no tenant's program, and must
+        // fit beside the old release's instance.
         Job::Stage => 0,
     };
     Resources { memory_mib, ..Resources::default() }
@@ -120,7 +120,7 @@ impl State {
             .map_or("localhost".into(), |route| route.host.replace('*', "www"))
     }
 
-    /// The resources that have taken a host name, each with its route's path; a certificate has none.
+    /// The resources that use a host name, each with the path of its route. The path is `None` for a certificate.
     pub fn takers_of<'a>(&'a self, host: &'a str) -> impl Iterator<Item = (Option<&'a str>, &'a Resource)> {
         let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
         let all = self.derived.resources.hosts.range((host.to_owned(), None, least)..);

@@ -110,7 +110,7 @@ pub struct ResidencyTables {
     /// The data rules of projects. Without an entry, the default
     /// [`DataRules`](scp_model::residency::DataRules) apply, which forbid nothing.
     pub projects: OrdMap<ProjectId, Residency>,
-    /// VMs, images, volumes and databases that declare a class of their own.
+    /// The data classes of the VMs, images, volumes and databases that declare their own.
     pub data_classes: OrdMap<Subject, DataClass>,
     /// Administrators' overrides of the platform's legal basis for a country.
     pub legal_bases: OrdMap<Country, LegalBasis>,
@@ -135,12 +135,12 @@ pub struct ResidencyTables {
     pub hosted_vaults: OrdMap<Name, HostedVault>,
 }
 
-// Each comparison names all fields, so that a new table does not compile until it is compared or deliberately
-// left out.
+// The comparisons below destructure all fields, so that adding a table is a compile error until it is
+// compared or deliberately ignored.
 
 impl State {
-    /// Whether the scheduler and the agents would see no difference from `before`, an earlier state of the
-    /// same copy. It compares pointers, so it may report equal states as different.
+    /// Whether nothing that the scheduler and the agents read has changed since `before`, an earlier clone of
+    /// this state. It compares pointers, so it may report equal states as different.
     pub fn has_machines_of(&self, before: &Self) -> bool {
         let Self {
             level,

@@ -91,12 +91,12 @@ pub struct Audited {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chain {
     pub head: Digest,
-    /// Whether the hashes also cover the notes, as they do from the second level on.
+    /// Whether each hash also covers the entry's `AuditNote`, as it does from format level 2 on.
     pub covers_notes: bool,
 }
 
 impl Chain {
-    /// Adds the proposal at `index`, as the log holds it, and its note.
+    /// Adds an entry to the hash chain: the proposal at `index`, encoded as in the log, and its encoded `AuditNote`.
     pub fn link(self, index: u64, proposal: &[u8], note: Vec<u8>) -> Audited {
         let head = self.head_after(index, proposal, &note);
         Audited { head, note, redacted: None, starts_file: false, before: self }
@@ -117,7 +117,7 @@ impl Chain {
 }
 
 impl AuditNote {
-    /// Builds the note before a command is applied; the result is still missing.
+    /// Builds a command's `AuditNote` before the command is applied. The result is filled in afterwards.
     pub(crate) fn before(state: &State, proposal: &Proposal) -> Self {
         let who = match proposal.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => Subject::User(user),

@@ -86,7 +86,7 @@ impl State {
         projects.map(|project| RepositoryKey { target: target.clone(), project }).collect()
     }
 
-    /// Why nothing may be sent to a repository. A project is sent entirely or not at all.
+    /// Why no backups may be sent to a repository; `None` if they may. A project is sent entirely or not at all.
     pub fn bars_from_target(&self, key: &RepositoryKey, now: Timestamp) -> Option<Message> {
         let Some(target) = self.backups.targets.get(&key.target) else {
             return Some(message::unknown_target(&key.target));
@@ -99,7 +99,7 @@ impl State {
         }
     }
 
-    /// The treaty, class or policy that keeps a project or the city out of a target.
+    /// The treaty, data class or residency policy that forbids backing up a project, or the city, to a target.
     pub(crate) fn rule_against(
         &self,
         target: &BackupTarget,
@@ -164,7 +164,8 @@ impl State {
             .collect()
     }
 
-    /// The index up to which the audit log may name a project that a target must not get; 0 if there is none.
+    /// The Raft index up to which the audit log is withheld from a target, because its entries may name a
+    /// project that is barred from that target; 0 if nothing is withheld.
     pub fn audit_withheld_through(&self, target: &Name, now: Timestamp) -> u64 {
         let Some(target) = self.backups.targets.get(target) else { return self.index };
         let leaves_out =
@@ -199,7 +200,8 @@ impl State {
         }
     }
 
-    /// Why a target gets no data since a rotation. Its restores, checks and deletions continue.
+    /// Why a target gets no new backups: it still uses a key from before the last key rotation. Its restores,
+    /// checks and deletions continue.
     pub fn old_key_hold(&self, target: &Name) -> Option<Message> {
         let known = self.backups.targets.get(target)?;
         (known.access.rotation < self.keys.rotation() && !known.settings.accepts_old_key)

@@ -11,7 +11,8 @@ use scp_model::{
 
 use crate::State;
 
-/// Retry delay of an erasure. It is shorter than a backup's, because a user is waiting.
+/// Delay before a failed erasure of backups is retried. It is shorter than the retry delay of a backup,
+/// because a user is waiting.
 const ERASURE_RETRY_MS: u64 = 60_000;
 
 /// A volume that its schedule should back up now.
@@ -45,7 +46,7 @@ impl State {
         now: Timestamp,
     ) -> impl Iterator<Item = (&Resource, &BackupSchedule)> {
         self.each::<BackupSchedule>().filter(move |(resource, schedule)| match schedule.run {
-            // This node was interrupted, and has to release its claim.
+            // This node's own run was interrupted, so it has to run the schedule again to release its claim on it.
             Some(run) if run.node == me => true,
             Some(run) if self.nodes.get(&run.node).is_some_and(|node| node.is_up()) => false,
             Some(_) | None if resource.project.is_some_and(|it| self.is_being_erased(it)) => {
@@ -59,8 +60,8 @@ impl State {
         })
     }
 
-    /// Whether the server that made a volume's last backup is gone. The volume may have been lost with it, as before a rebuild,
-    /// so its backups do not expire after its deletion.
+    /// Whether a volume's backups may be its only copy, because the server that made the last one is gone. The volume
+    /// may have been lost with that server, as in a rebuilt city, so its backups do not expire after its deletion.
     pub fn may_be_only_copy(&self, saved: &VolumeBackups) -> bool {
         saved.last.is_some_and(|last| !self.nodes.contains_key(&last.node))
     }

@@ -45,8 +45,8 @@ impl State {
         })
     }
 
-    /// The resources that a member of this size needs on a node: its own, plus the growth of the node's
-    /// reserve.
+    /// The resources that a database member of this size needs on a node: its own, plus any increase of the
+    /// node's reserve for test restores.
     pub fn member_needs(&self, resources: Resources, node: Option<NodeId>) -> Resources {
         if self.level < Level::THIRD {
             return resources;

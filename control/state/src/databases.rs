@@ -11,12 +11,13 @@ use scp_model::{
 
 use crate::State;
 
-/// Limit on the length of a chain of restores. Clients choose ids, so the chain could be made circular.
+/// Maximum number of steps when following a database back to the one that it was restored from. Clients
+/// choose ids, so these references could form a cycle.
 const RESTORES_MAX: usize = 32;
 
 impl State {
-    /// The logical database that clients use by default. It is named after the original database in a chain
-    /// of restores; `None` if that database is gone.
+    /// The logical database that clients use by default. A restored database keeps the name from the original
+    /// database, through any number of restores; `None` if the original is gone.
     pub fn main_schema(&self, mut id: ResourceId) -> Option<&Name> {
         for _ in 0..RESTORES_MAX {
             let database = self.spec_of::<Database>(id)?;
@@ -36,7 +37,7 @@ impl State {
         format!("{}.db.{project}.internal", resource.name)
     }
 
-    /// Whether the city would lose acknowledged transactions with a node.
+    /// Whether the database would lose acknowledged transactions if `node` were lost.
     pub fn is_only_member(&self, database: ResourceId, node: NodeId) -> bool {
         let Some(status) = self.storage.databases.get(&database) else { return false };
         let others = status.confirmed().filter(|other| *other != node).count();
@@ -72,7 +73,8 @@ impl State {
         });
         Some(match (status.primary, stops) {
             (Some(primary), _) => follows(primary),
-            // The former primary stops first, and the others replicate it to the end of its log.
+            // In a switchover, the former primary stops first, and the other members keep replicating from it
+            // until the end of its log.
             (None, Some(former)) if former != node => Role::Replica { of: former, is_needed },
             (None, _) => Role::Halted,
         })
@@ -89,7 +91,8 @@ impl State {
         let acks = match (database.durability, staying.is_empty(), confirmed.is_empty()) {
             (Durability::Local, ..) => Acks::Primary,
             (_, false, _) => Acks::AnyOf(staying),
-            // Leaving members are needed until another member has caught up, or the primary suffices.
+            // All confirmed replicas are leaving. They still acknowledge commits until another member has
+            // caught up, or the primary alone suffices.
             (_, true, false) => Acks::AnyOf(confirmed.clone()),
             (_, true, true) if may_be_alone => Acks::Joining(others.iter().filter(stays).copied().collect()),
             (_, true, true) => Acks::AnyOf(BTreeSet::new()),

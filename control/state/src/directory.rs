@@ -1,4 +1,4 @@
-//! Queries of the [directory](scp_model::directory).
+//! Queries of the Keystone objects in the [directory](scp_model::directory).
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ impl State {
         self.entry(&GroupMember { group_id: group.to_owned(), user_id: user }.key()).is_some()
     }
 
-    /// The assignments of a user, and of the user's groups.
+    /// The Keystone role assignments of a user, and of the user's groups.
     pub fn assignments_of(&self, user: UserId) -> impl Iterator<Item = &Assignment> {
         self.assignments().filter(move |it| match &it.holder {
             Holder::User(holder) => *holder == user,
@@ -39,8 +39,8 @@ impl State {
         })
     }
 
-    /// The ids of the directory's roles that a user has in a project. Only other services interpret them:
-    /// they grant nothing in the city.
+    /// The ids of the additional Keystone roles that a user has in a project. Only other OpenStack services
+    /// interpret them: they grant nothing in the city.
     pub fn extra_roles(&self, user: UserId, project: ProjectId) -> BTreeSet<&str> {
         let here = self.assignments_of(user).filter(|it| it.project_id == project);
         here.map(|it| it.role_id.as_str()).collect()
@@ -54,7 +54,7 @@ impl State {
         }
     }
 
-    /// The invariant: each entry is stored under its kind, and its targets exist.
+    /// Checks that each directory entry is stored under its own kind, and that the objects it refers to exist.
     pub(crate) fn check_directory(&self) -> Result<(), String> {
         let broken = self.tenancy.directory.iter().find(|(key, it)| {
             key.kind != it.entry.kind() || !it.entry.targets().iter().all(|target| self.has_target(target))

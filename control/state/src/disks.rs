@@ -173,7 +173,8 @@ impl State {
         others.filter_map(|(other, disk)| self.san_of(other, disk)).collect()
     }
 
-    /// Whether a node's replica or member is on the same SAN as another one. For a node without one: whether it would be.
+    /// Whether the unit's replica or database member on `node` is on the same SAN as one on another node. If
+    /// `node` has none yet: whether a new one would be.
     pub fn shares_san(&self, unit: Unit, node: NodeId, size_mib: u64) -> bool {
         if self.disks_on(node).all(|(_, disk)| disk.san.is_none()) {
             return false;

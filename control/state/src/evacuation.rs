@@ -37,11 +37,11 @@ impl fmt::Display for EvacuationHold {
 }
 
 impl State {
-    /// The hold on a node's evacuation that ends last, if any is in effect.
+    /// The reason that delays a node's evacuation the longest, if any is in effect.
     pub fn evacuation_hold(&self, node: &Node, now: Timestamp) -> Option<EvacuationHold> {
         let Liveness::Down { since, .. } = node.liveness else { return None };
         let delay_ms = u64::from(self.settings.evacuation_delay_s) * 1000;
-        // The state's time can be ahead of `now`, which must not turn a duration of 0 into a hold.
+        // A duration of 0 must not delay the evacuation, even if `start` is later than `now` because the state's time is ahead.
         let end = |start: Timestamp, ms: u64| (ms > 0).then(|| start.plus_ms(ms));
         let ends = [
             (HoldReason::Outage, node.outage_hold.and_then(|hold| end(hold.since, hold.duration_ms))),

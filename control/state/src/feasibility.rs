@@ -127,7 +127,7 @@ pub fn obstacle_of_member(
     };
     let needs = state.member_needs(database.resources, Some(node.id));
     let on_any_disk = (state.level >= Level::THIRD).then_some(database.resources.disk_mib);
-    // Below level 4, the reserve for test restores is on the system disk in any case.
+    // Below format level 4, the space reserved for test restores must be on the system disk, wherever the member's data is.
     let reserve = needs.disk_mib - on_any_disk.unwrap_or(0);
     let on_system = if state.level >= Level::FOURTH { 0 } else { reserve };
     ban(state, Holding::Unit(Unit::Member(id)), node)
@@ -164,7 +164,8 @@ pub fn obstacle_of_job(
     let is_home = local_share_of(template, job).is_some_and(|share| state.server_of(share) == Some(node.id));
     let refused = || refusal(node).filter(|it| !(is_home && *it == Obstacle::Cordoned));
     let needs = takes_of_instance(template, job);
-    // Ignore existing allocations for a stage job, or an application on a full server could not be pushed.
+    // Ignore existing allocations for the job that stages a release's files. Otherwise an application on a
+    // full server could not be pushed.
     let room = if job == Job::Stage { Room { free: room.offered, ..room } } else { room };
     ban_of_app(state, app, node)
         .or_else(refused)
@@ -276,8 +277,8 @@ pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstac
     (needs > free).then_some(Obstacle::Disk { needs, free, total })
 }
 
-/// Checks each disk separately: all disks together may have room although an item fits on no single disk. The
-/// items are the files of the system disk, and volume replicas of these sizes.
+/// Checks that each item fits on a single disk, which enough total space does not guarantee. The items are
+/// the files that must be on the system disk, and volume replicas of the given sizes.
 fn fits_on_no_disk(
     state: &State,
     node: &Node,

@@ -31,8 +31,8 @@ impl State {
         self.storage.volumes.get(&volume)?.restored_mib
     }
 
-    /// Whether a volume that is being restored must not get replicas yet, because the amount of data is
-    /// unknown or the head of its discarded contents may still write.
+    /// Whether a volume that is being restored must not get replicas yet: either the amount of data is
+    /// unknown, or the volume's previous head, whose data was discarded, may still write.
     pub fn fill_defers_replicas(&self, volume: ResourceId) -> bool {
         self.fill_of(volume)
             .is_some_and(|it| it.source.is_none() || self.holdout(Unit::Head(volume)).is_some())
@@ -58,7 +58,8 @@ impl State {
             if feasibility::ban(self, Holding::Unit(unit), node).is_some() {
                 continue;
             }
-            // The space of an earlier attempt's replica is used again.
+            // A disk with a replica from an earlier restore attempt is a candidate even if it looks full,
+            // because that replica's space is reused.
             let placed = self.disks_of(unit).into_iter().find(|it| it.0 == node.id).map(|it| it.1);
             let own = placed.or(self.evictions.get(&(node.id, unit)).map(|it| it.disk));
             for disk in self.disks_that_reserve(node, size_mib).into_iter().chain(own) {

@@ -1,7 +1,7 @@
 //! An encrypted volume copies the data of its image into its replicas, and then releases the image.
 //!
 //! ```text
-//!   off ─a revert, or a request─▶ in progress ─every replica stands alone, and a head has marked them─▶ done
+//!   off ─a revert, or a request─▶ in progress ─every replica stands alone, and has a head's flush mark─▶ done
 //! ```
 //! # Guarantees
 //! - The image exists until every replica is in sync and has all of its data.
@@ -25,7 +25,8 @@ impl State {
         let [own, image] = parts[..] else { return false };
         let is_free =
             image.class == Some(DataClass::Public) || !self.residency.projects.contains_key(&image.project);
-        // A volume without a class has its project's most sensitive class.
+        // The volume's data class must be at least as sensitive as the image's. A volume that declares none
+        // qualifies, because it has its project's most sensitive class.
         let is_covered = own.class.is_none() || image.class.is_some_and(|class| Some(class) <= own.class);
         volume.is_encrypted && (is_free || own.project == image.project && is_covered)
     }
@@ -50,7 +51,8 @@ impl State {
             })
     }
 
-    /// The flattening of a volume that is created or changed. A revert to a private image starts one.
+    /// The flattening state of a volume after it is created or changed. A revert to a private image starts
+    /// flattening, which copies the image's data into the replicas.
     pub(crate) fn next_flattening(
         &self,
         project: Option<ProjectId>,

@@ -21,7 +21,8 @@ use scp_model::{
 
 use crate::{State, approvals::is_as_strict, residency::Part};
 
-/// The owner's first clause for data of this class, unless the holder's rules are as strict.
+/// The first clause of the owning project's policy that applies to this data class, and that a copy in
+/// another project would evade. `None` if the rules of that project (`holder`) are as strict.
 fn escaped_clause(class: Option<DataClass>, owner: &DataRules, holder: &DataRules) -> Option<Forbidden> {
     let clauses = &owner.policy.clauses;
     let at = clauses.iter().position(|it| it.class <= class.unwrap_or(owner.class()))?;
@@ -30,8 +31,8 @@ fn escaped_clause(class: Option<DataClass>, owner: &DataRules, holder: &DataRule
 }
 
 impl State {
-    /// The non-public data of other projects that a copy of `source` brings into `project`. For a whole project or a
-    /// deleted object, the register supplies the owners.
+    /// The non-public data of other projects that a copy of `source` brings into `project`. If `source` is an
+    /// entire project or a deleted object, the owners are looked up in the register of outside copies.
     fn foreign_parts(&self, source: Subject, project: ProjectId) -> Vec<Part> {
         let mut parts = self.parts_of_copy(source);
         if matches!(source, Subject::Project(_)) || self.name_of(source).is_none() {
@@ -66,8 +67,8 @@ impl State {
         self.foreign_parts(source, project).into_iter().find(is_stricter).map(|part| part.project)
     }
 
-    /// Tightens the rules of a project that a restore creates, until neither its listed copies nor copies of `sources`
-    /// escape their owners' policies.
+    /// Tightens the data rules `own` of a project that a restore creates, until no data that it gets from another
+    /// project evades that project's policy. This covers its registered outside copies, and copies of `sources`.
     pub fn inherited_rules(&self, project: ProjectId, mut own: DataRules, sources: &[Subject]) -> DataRules {
         let listed = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::Project { id, usage: ProjectUse::Copied, .. } if id == project)
@@ -89,7 +90,8 @@ impl State {
         Some(Part { project: copy.project.as_ref()?.0, class: self.class_of_outside(copy) })
     }
 
-    /// The owner's clause that a copy in another project escapes if `project`, its owner or holder, has these rules.
+    /// For data that was copied from one project into another: the clause of the owner's policy that the copy
+    /// would evade if `project` had `rules`. `project` may be either of the two projects.
     pub(crate) fn copy_escapes(
         &self,
         copy: &OutsideCopy,
@@ -113,7 +115,8 @@ impl State {
         }
     }
 
-    /// Lists a copy of `source` for each owner of its data but `project`. No owner learns another's names.
+    /// Records an outside copy for each project, other than `project`, whose data `source` contains. Each
+    /// entry names only that owner's object, so no project learns the names of another's objects.
     fn list_for_owners(&mut self, source: Subject, project: ProjectId, place: &CopyPlace) {
         for part in self.foreign_parts(source, project) {
             let mut objects = [source].into_iter().chain(self.sources_of(source).into_iter().map(|it| it.0));
@@ -127,7 +130,8 @@ impl State {
         self.list_for_owners(source, id, &CopyPlace::Project { id, name, usage });
     }
 
-    /// Lists a download for the other projects whose data it contains. A snapshot has the data of its volume.
+    /// Records a download as an outside copy for each other project whose data it contains. A snapshot counts
+    /// as containing the data of its volume.
     pub(crate) fn list_foreign_export(&mut self, subject: Subject, place: &CopyPlace) {
         let Some(project) = self.project_of(subject).filter(|_| self.level >= Level::FOURTH) else { return };
         let volume = match subject {
@@ -162,13 +166,14 @@ impl State {
         source.into_iter().collect()
     }
 
-    /// Lists the other projects' data in the objects that a command has created or changed.
+    /// Records outside copies for other projects' data in the objects that a command has created or changed.
     pub(crate) fn list_foreign_sources(&mut self, events: &[Event]) {
         if self.level < Level::FOURTH {
             return;
         }
         let mut objects: Vec<Subject> = events.iter().map(|it| it.subject).collect();
-        // An image that is in use can stop being public, and an upgraded city has no entries yet.
+        // These events require a scan of all objects: an image that is in use may have stopped being public,
+        // and a city that was just upgraded has recorded no such copies yet.
         let concerns_all = |it: &Event| {
             matches!(
                 it.kind,

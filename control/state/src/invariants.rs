@@ -35,7 +35,7 @@ pub fn check(state: &State) -> Verdict {
     ring_and_requests_are_whole(state)
 }
 
-/// Checks everything except the recount, for a state whose derived data was just rebuilt.
+/// Checks all invariants, but does not recompute the derived data. For a state whose derived data was just rebuilt.
 pub(crate) fn check_recounted(state: &State) -> Verdict {
     records_refer_soundly(state)?;
     ring_and_requests_are_whole(state)
@@ -85,7 +85,8 @@ pub fn check_sampled(state: &State) -> Verdict {
     if records <= FULL_CHECK_RECORDS_MAX {
         return tables_are_sound(state);
     }
-    // Node ids are hashes, so the successor of a scrambled index is as good as a random node.
+    // Pick a pseudo-random node: hash the Raft index, and take the next node id from there. Node ids are
+    // hashes, so they are evenly spread.
     let from = NodeId(state.index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let node =
         state.nodes.range(from..).next().or_else(|| state.nodes.get_min().map(|(id, node)| (id, node)));

@@ -14,7 +14,7 @@ fn is_encrypted(resource: &Resource) -> bool {
     match &resource.spec {
         Spec::Volume(volume) => volume.is_encrypted,
         Spec::Database(database) => database.encryption.is_on(),
-        // A schedule needs its project's key, which wraps the schedule's own key.
+        // A backup schedule needs its project's key, which wraps the schedule's own key.
         Spec::BackupSchedule(_) => true,
         _ => false,
     }
@@ -34,7 +34,7 @@ impl State {
             .flat_map(|it| self.resources_and_trash_of(it));
         let projects =
             stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
-        // The password of an iSCSI export is derived from the key too.
+        // An iSCSI export also needs its project's key, from which its password is derived.
         let projects =
             projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
         let with_tpm = self.compute.vms.values().filter(|vm| vm.control.stores.tpm.is_encrypted);
@@ -42,8 +42,9 @@ impl State {
         projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
     }
 
-    /// Every id from which a key in use may be derived. **A rotation makes the data of a missing id unreadable.**
-    /// Unencrypted volumes and databases are omitted, so that their conversion gets a new key.
+    /// The ids of all objects that may use a derived key, and so must keep it across a key rotation. **A
+    /// rotation makes an object's data unreadable if its id is missing here.** Unencrypted volumes and
+    /// databases are omitted, so that they get a new key when they are encrypted.
     pub(crate) fn objects_with_derived_keys(&self) -> Vec<ResourceId> {
         let mut ids: Vec<ResourceId> = self.compute.vms.keys().map(|vm| ResourceId(vm.0)).collect();
         ids.extend(self.operations.all().flat_map(|it| it.fetched.iter().copied()));

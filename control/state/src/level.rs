@@ -30,7 +30,7 @@ use crate::State;
 /// may just be restarting with its old release: a large server tests its memory for minutes.
 pub const ABSENCE_MS_MIN: u64 = 10 * 60 * 1000;
 
-/// How long a server can take to finish an installation and roll it back, after its operation has failed.
+/// How long a server can take to finish installing packages and roll them back, after the upgrade operation has failed.
 pub const ROLLBACK_MS_MAX: u64 = 90 * 60 * 1000;
 
 /// Whether a node can read what is written at a level. All nodes can read the first level.
@@ -59,20 +59,21 @@ impl State {
     /// Whether the latest upgrade operation may still return a server to its previous release.
     fn may_roll_back(&self, now: Timestamp) -> bool {
         let upgrades = self.operations.all().filter(|it| it.work.is_city_upgrade());
-        // An upgrade that ended before an installation says nothing about an earlier one.
+        // Ignore an upgrade that ended before it installed packages, because it would hide an earlier upgrade
+        // that may still roll back.
         let relevant = upgrades.filter(|it| {
             it.is_published || matches!(it.phase, OperationPhase::Running | OperationPhase::Succeeded)
         });
         relevant.max_by_key(|it| it.epoch).is_some_and(|it| {
-            // A server that was down at the failure stays drained, and rolls back when it returns.
+            // A server that was down when the upgrade failed stays drained, and rolls its packages back when it returns.
             let absent = it.drained.as_ref().and_then(|it| self.nodes.get(&it.node));
             let is_recent = it.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
             it.phase != OperationPhase::Succeeded && (is_recent || absent.is_some_and(|it| it.draining))
         })
     }
 
-    /// The highest protocol that a member can announce now. Servers that skipped a release announce one protocol after the
-    /// other, because the city refuses one that is two ahead.
+    /// The highest protocol version that a node can announce now. The city refuses a version that is two
+    /// ahead, so servers that skipped a release announce the versions one after the other.
     pub fn protocol_max(&self) -> u32 {
         let lowest = self.nodes.values().map(|node| node.profile.protocol).min().unwrap_or_default();
         lowest.max(self.level.0).saturating_add(PROTOCOL_DISTANCE_MAX)

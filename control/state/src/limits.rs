@@ -8,8 +8,8 @@
 /// anything: creating an object that exists with the same contents changes nothing.
 pub const REQUESTS_MAX: usize = 100_000;
 
-/// Events in the watch ring. A watcher that reconnects within a minute resumes without a gap at 270
-/// events a second; at some 250 bytes each the ring stays below 4 MiB.
+/// Capacity of the event ring buffer from which watchers read. At 270 events a second, a watcher that
+/// reconnects within a minute misses none. At some 250 bytes per event, the buffer stays below 4 MiB.
 pub const EVENTS_MAX: usize = 16_384;
 
 /// Maximum number of nodes in a city. The design must support "several thousand".
@@ -33,7 +33,8 @@ pub const USERS_MAX: usize = 100_000;
 /// Maximum number of projects in which one user has a role; keeps a user well within one snapshot frame.
 pub const GRANTS_MAX: usize = 1_000;
 
-/// Logouts of one user that are on record until their sessions expire: far more than a person has in a session's 12 hours.
+/// Maximum number of logged-out sessions that are recorded for one user until they expire. It is far more
+/// than a person logs out within a session's lifetime of 12 hours.
 pub const ENDED_SESSIONS_MAX: usize = 200;
 
 /// A logout stays on record for this many milliseconds after its session's expiry, for nodes whose clocks are
@@ -50,8 +51,8 @@ pub const API_TOKENS_MAX: usize = 100_000;
 /// one state change an hour, however often the token is used.
 pub const API_TOKEN_USE_EVERY_MS: u64 = 3600 * 1000;
 
-/// Maximum directory entries of one kind, other than [relations](RELATIONS_MAX). With their blobs, some 50
-/// MiB at most.
+/// Maximum number of Keystone directory entries of one kind, other than
+/// [memberships and role assignments](RELATIONS_MAX). With their blobs, they take some 50 MiB at most.
 pub const ENTRIES_MAX: usize = 1_000;
 
 /// Maximum number of memberships in the directory's groups, and of assignments of its roles. Issuing a token
@@ -90,14 +91,14 @@ pub const OUTSIDE_COPIES_MAX: usize = 20_000;
 /// Maximum number of keypairs in a city, in addition to each project's quota.
 pub const KEYPAIRS_MAX: usize = 1_000_000;
 
-/// Maximum number of VMs in a city, in addition to each project's quota: twice what the placement budget is
-/// measured with.
+/// Maximum number of VMs in a city, in addition to each project's quota: twice the number with which
+/// placement performance is measured.
 pub const VMS_MAX: usize = 4_000_000;
 
 /// Maximum number of resources of all kinds in a city, in addition to each project's quota.
 pub const RESOURCES_MAX: usize = 8_000_000;
 
-/// Maximum number of observers in one piece of evidence; 3 to 5 are queried.
+/// Maximum number of observing nodes in the evidence that a node is down. Normally 3 to 5 are queried.
 pub const OBSERVERS_MAX: usize = 64;
 
 /// Maximum size of the CA's certificate, and of its sealed key.
@@ -109,7 +110,7 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// Bytes of one `authorized_keys` line: OpenSSH's own limit.
 pub const SSH_KEY_BYTES_MAX: usize = 8 << 10;
 
-/// Bytes of a release, `MAJOR.MINOR.PATCH` and a suffix.
+/// Maximum length of a node's software version: `MAJOR.MINOR.PATCH` and a suffix.
 pub const SOFTWARE_BYTES_MAX: usize = 64;
 
 /// Maximum length of an address to which warnings are sent; links of chat services have some 200 bytes.
@@ -125,10 +126,11 @@ pub const TOLD_MAX: usize = 100;
 /// Maximum length of a message that a node reports (clipped), or of its reason to run no VMs.
 pub const MESSAGE_BYTES_MAX: usize = 512;
 
-/// Maximum number of orphans listed for a node (the first ones): enough for a person to see what happened.
+/// Maximum number of orphans (VMs that the state does not know) listed for a node. The first ones are kept,
+/// which is enough for a person to see what happened.
 pub const ORPHANS_MAX: usize = 256;
 
-/// Bytes of an orphan's name (clipped).
+/// Maximum length of an orphaned VM's name. A longer name is truncated.
 pub const ORPHAN_NAME_BYTES_MAX: usize = 128;
 
 /// Maximum number of disks added to one node for volumes: more than any server has bays for.
@@ -141,7 +143,7 @@ pub const DISK_NAME_BYTES_MAX: usize = 128;
 pub const CAPACITY_MAX: scp_model::Resources =
     scp_model::Resources { vcpus: 8192, memory_mib: 256 << 20, disk_mib: 16 << 30 };
 
-/// Maximum payload of one snapshot frame, so that a chunk passes any channel without holding it up.
+/// Maximum payload of one frame of a state snapshot, so that sending a frame blocks no network channel for long.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Addresses of one node's network interfaces that the state stores.
@@ -151,8 +153,8 @@ pub const INTERFACES_MAX: usize = 64;
 /// and deletes in a loop from growing the state without bound.
 pub const TRASH_OF_PROJECT_MAX: usize = 500;
 
-/// Maximum size of an encoded template. With [`RELEASES_MAX`] an application's status fits a snapshot's
-/// frame.
+/// Maximum size of an application's encoded release template, so that a status with [`RELEASES_MAX`] releases
+/// fits in one frame of a state snapshot.
 pub const TEMPLATE_BYTES_MAX: usize = 48 << 10;
 /// The releases of an application that are kept for a rollback.
 pub const RELEASES_KEPT: usize = 10;
@@ -175,15 +177,15 @@ pub const ARCHIVES_UNUSED_MAX: usize = 100;
 /// Maximum size of a wrapped key. A key of 32 bytes with its tag, and a nonce or a public key, has at
 /// most 92.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 128;
-/// Maximum number of earlier secrets in a dealing, which must fit in one row of a snapshot. A secret is
-/// retained only if a project got its key under it.
+/// Maximum number of the city's earlier secrets that are stored with the current one (in a `Dealing`), all of which
+/// must fit in one row of a snapshot. An earlier secret is retained only if a project got its key under it.
 pub const FORMER_SECRETS_MAX: usize = 5_000;
 
-/// [`TEMPLATE_BYTES_MAX`] with sealed secrets, which are a third longer.
+/// The equivalent of [`TEMPLATE_BYTES_MAX`] for a template whose secrets are sealed (encrypted), which makes them a third longer.
 pub const SEALED_TEMPLATE_BYTES_MAX: usize = 64 << 10;
 
-/// Maximum number of retired ids of deleted objects, some 8 MiB. Beyond it the older half is forgotten;
-/// servers have long removed what was stored under them.
+/// Maximum number of ids of deleted objects that are barred from reuse, some 8 MiB. Beyond it the older half
+/// is forgotten; servers have long removed the data that was stored under those ids.
 pub const RETIRED_IDS_MAX: usize = 1 << 18;
 
 /// Maximum number of replaced CAs that are retained so that their signatures can still be verified.

@@ -16,7 +16,7 @@ use crate::State;
 const NODES_NAMED_MAX: usize = 3;
 
 impl State {
-    /// The migrations that are not handed over yet.
+    /// The live migrations that have not yet handed their VM over to the destination.
     pub fn migrations(&self) -> impl Iterator<Item = (&Vm, &Migration)> {
         let vms = self.derived.migrating.iter().filter_map(|id| self.compute.vms.get(id));
         vms.filter_map(|vm| Some((vm, vm.migration()?)))
@@ -37,7 +37,7 @@ impl State {
         self.migration_of(vm).filter(|migration| migration.to == node).map(|migration| migration.epoch)
     }
 
-    /// A VM's migration that is not handed over yet.
+    /// The VM's live migration, if it has not yet handed the VM over to the destination.
     pub fn migration_of(&self, vm: VmId) -> Option<&Migration> {
         self.compute.vms.get(&vm)?.migration()
     }
@@ -115,7 +115,7 @@ impl State {
         })
     }
 
-    /// How many migrations from the VM's present placement have just failed.
+    /// Number of recent failed attempts to migrate the VM from its current placement.
     pub fn failed_migrations(&self, vm: &Vm, now: Timestamp) -> u32 {
         let is_recent = |last: &&Migration| {
             matches!(last.phase, MigrationPhase::Failed(_))

@@ -21,7 +21,7 @@ impl State {
             if found != name && found.as_str().eq_ignore_ascii_case(name.as_str()) {
                 return Some(found);
             }
-            // The successor of a text is that text followed by a character that no name contains.
+            // To skip `name` itself, append a NUL. No name contains one, so the result sorts directly after `name`.
             let after = if found == name { format!("{found}\0") } else { found.to_string() };
             from = next_writing(name.as_str(), &after)?;
         }
@@ -31,7 +31,7 @@ impl State {
 /// The first case variant of a name, in byte order, that does not sort before `from`.
 fn next_writing(name: &str, from: &str) -> Option<String> {
     let mut out = name.to_ascii_uppercase().into_bytes();
-    // The last letter that could be lower-case instead, which sorts later.
+    // Position of the last upper-case letter so far. Lower-casing it gives the next variant in byte order.
     let mut last_capital = None;
     for (at, wanted) in from.bytes().enumerate() {
         let Some(capital) = out.get(at).copied() else { return raised(out, last_capital) };

@@ -46,7 +46,7 @@ impl State {
         copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())))
     }
 
-    /// The present class of a copy.
+    /// The current data class of an outside copy.
     pub fn class_of_outside(&self, copy: &OutsideCopy) -> Option<DataClass> {
         let residency = copy.project.as_ref().and_then(|(project, _)| self.residency.projects.get(project));
         residency.map_or(copy.class, |residency| self.class_under(copy, &residency.rules))
@@ -73,7 +73,7 @@ impl State {
         residency.all().find_map(|rules| self.copy_breaks(copy, owner, rules, now))
     }
 
-    /// Human-readable list of the copies in other cities and projects with which a project cannot have these rules.
+    /// Describes the copies in other cities and projects that would violate the data rules if `project` had `rules`.
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
@@ -119,7 +119,7 @@ impl State {
         Some((project, known.or_else(|| Name::new(project.to_string()).ok())?))
     }
 
-    /// Lists an outside copy for an object whose data was read to a place outside the city. A repeated read
+    /// Records an outside copy of an object whose data was exported or transferred to `place`. Repeating that
     /// adds no entry.
     pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
         let (content, parts) = (CopyContent::Object(subject), self.parts_of_copy(subject));
@@ -150,7 +150,7 @@ impl State {
         });
     }
 
-    /// Lists an outside copy for a holding whose data stays at this place. Called before the holding ends.
+    /// Records an outside copy for a holding that ends although its data remains at `place`. Called before the holding ends.
     fn leave_behind(&mut self, node: NodeId, holding: Holding, place: impl FnOnce(Name) -> CopyPlace) {
         let Some((known, held)) = self.nodes.get(&node).zip(self.residency.holdings.get(&(node, holding)))
         else {
@@ -174,7 +174,7 @@ impl State {
         self.leave_behind(node, Holding::Backup(database), |name| CopyPlace::Server { node, name });
     }
 
-    /// Records that a deleted schedule's folder keeps the backups.
+    /// Records the backups that remain in a deleted schedule's folder as outside copies.
     pub(crate) fn leave_folder(&mut self, schedule: &BackupSchedule) {
         for (volume, known) in &schedule.volumes {
             let Some(node) = known.last.map(|last| last.node) else { continue };
@@ -230,7 +230,8 @@ impl State {
         }
     }
 
-    /// Lists a node's audit files with the entries up to `last_index`, which were written without digests.
+    /// Records a node's audit entries up to `last_index` as an outside copy, because they contain user data
+    /// and secrets in full, and not as digests.
     pub(crate) fn list_old_audit_files(&mut self, node: NodeId, last_index: u64) {
         let Some((known, city)) = self.nodes.get(&node).zip(self.city.as_ref()) else { return };
         self.add_outside(OutsideCopy {
@@ -245,7 +246,7 @@ impl State {
         });
     }
 
-    /// Lists the old audit entries that a new node fetches from the others.
+    /// Records an outside copy on a new node for the old, unredacted audit entries that it fetches from the other nodes.
     pub(crate) fn share_old_audit_files(&mut self, node: NodeId) {
         let last_index = self.outside_copies().find_map(|(_, copy)| match (copy.content, &copy.place) {
             (CopyContent::AuditEntries { last_index }, CopyPlace::Server { .. }) => Some(last_index),

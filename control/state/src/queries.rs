@@ -235,7 +235,7 @@ impl State {
 impl State {
     pub fn api_tokens_of(&self, user: UserId) -> impl Iterator<Item = &ApiToken> {
         let scope = NameScope::ApiTokens(user);
-        // A name begins with a letter or a digit, and `0` sorts first among those.
+        // Start the scan at `0`, the smallest possible name: a name begins with a letter or a digit.
         let first = Name::new("0").expect("`0` is a name");
         let names = self.derived.names.range((scope, first)..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
@@ -287,8 +287,8 @@ impl State {
         self.compute.images.values().filter(move |image| self.image_is_visible(image, project))
     }
 
-    /// An image that the project may use: its own of that name before a public one, the oldest public
-    /// one first.
+    /// Finds an image that the project may use, by name or id. The project's own image is preferred to a
+    /// public one of the same name; among public images, the oldest wins.
     pub fn find_image(&self, project: ProjectId, name_or_id: &str) -> Option<&Image> {
         let by_id = ImageId::from_str(name_or_id).ok().and_then(|id| self.compute.images.get(&id));
         let by_id = by_id.filter(|image| image.is_open_to(project));

@@ -13,7 +13,7 @@ use crate::State;
 impl State {
     /// The images and archives of a project's backup. Unused packages and the files of operations are not among them.
     ///
-    /// `None` selects those of the city: the roots that it has built, and images that have outlived their project.
+    /// `None` selects those of the city: the root file systems that it has built, and images that have outlived their project.
     pub fn images_to_back_up(&self, project: Option<ProjectId>) -> impl Iterator<Item = &Image> {
         let used = self.archives_in_use();
         self.compute.images.values().filter(move |image| {
@@ -52,8 +52,8 @@ impl State {
         self.storage.volumes.get(&id).is_some_and(|status| status.is_lost() || status.fill.is_some())
     }
 
-    /// Whether a restored database still lacks its data. It has neither a generation nor a backup until its
-    /// primary first serves.
+    /// Whether a database is lost, or its restore is incomplete. A database that is created from backups
+    /// counts as incomplete until its primary first serves, which gives it a generation or a full backup.
     pub(crate) fn database_awaits_data(&self, id: ResourceId) -> bool {
         let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
         known.is_some_and(|(spec, status)| {

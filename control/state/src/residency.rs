@@ -41,7 +41,7 @@ pub const WARNING_MS: u64 = 90 * 24 * 3600 * 1000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     pub project: ProjectId,
-    /// `None` uses the project's class.
+    /// The data class; `None` means the project's most sensitive class.
     pub class: Option<DataClass>,
 }
 
@@ -55,13 +55,13 @@ pub struct Misplaced {
 
 /// Queries about whose data a holding contains.
 impl State {
-    /// The class that a subject has declared for itself, if any.
+    /// The data class that a subject has declared for itself, if any.
     fn class_of(&self, subject: Subject) -> Option<DataClass> {
         self.residency.data_classes.get(&subject).copied()
     }
 
-    /// An image that all projects may read is public, unless it declares another class or came from another
-    /// city with one.
+    /// The owner and data class of an image. An image that all projects may read has the class `Public`,
+    /// unless it declares another class or came from another city with one.
     fn image_part(&self, id: ImageId) -> Option<Part> {
         let image = self.compute.images.get(&id).filter(|it| !it.is_built_root())?;
         let is_public = image.visibility == Visibility::Public;
@@ -86,8 +86,8 @@ impl State {
         known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
     }
 
-    /// The class that a copy of a volume declares: the more sensitive of the volume's own and its image's. If
-    /// `None`, the copy has the most sensitive class of its project.
+    /// The data class for a copy of a volume: the more sensitive of the volume's own class and its image's.
+    /// If `None`, the copy has the most sensitive class of its project.
     pub fn class_of_copy(&self, volume: ResourceId) -> Option<DataClass> {
         let parts = self.parts_of_volume(volume);
         let own = parts.first()?;
@@ -97,7 +97,7 @@ impl State {
         residency.all().all(|rules| rules.classes.contains(&class)).then_some(class)
     }
 
-    /// Gives an image the class of a volume of its project.
+    /// Gives an image the data class of a volume in the same project.
     pub(crate) fn inherit_class(&mut self, image: ImageId, volume: ResourceId) {
         let owner = self.parts_of_volume(volume).first().map(|part| part.project);
         let is_own = self.compute.images.get(&image).is_some_and(|image| Some(image.project) == owner);
@@ -136,7 +136,7 @@ impl State {
             Kind::Volume => self.parts_of_volume(used.id),
             _ => Vec::new(),
         });
-        // The application's package has the project's class.
+        // The application's package declares no data class, so it has the project's most sensitive one.
         let package = app.project.map(|project| Part { project, class: None });
         own.into_iter().chain(package).chain(used).collect()
     }
@@ -238,8 +238,8 @@ impl State {
         self.forbids_parts(&parts, at, now)
     }
 
-    /// Nodes on which some project may not have all of its data. Usually there is none, and nothing else has
-    /// to be checked.
+    /// The nodes whose location some project's policy forbids for some of its data. Usually there are none,
+    /// and no holding has to be checked.
     fn locations_with_limits(&self, now: Timestamp) -> Vec<(NodeId, Location)> {
         if self.residency.projects.is_empty() {
             return Vec::new();
@@ -422,7 +422,7 @@ impl State {
         let images = self.compute.images.values().flat_map(|image| {
             image.replicas.keys().map(|node| (*node, Holding::Image(image.id), image.created_at))
         });
-        // At the first level there are no other units.
+        // VMs are the only units at the first format level, so only their evictions remain to be added.
         let leaving = self.evictions.values().map(|it| (it.node, Holding::Unit(it.unit), it.since));
         let all: Vec<_> = nodes.chain(vms).chain(images).chain(leaving).collect();
         all.into_iter().for_each(|(node, holding, since)| self.hold_since(holding, node, since));

@@ -63,8 +63,8 @@ impl State {
         }
     }
 
-    /// Whether a step recreates an object that a failed import into the same project has deleted, and no
-    /// server still has its data. The id must be reused, because a guest finds its disks by their ids.
+    /// Whether a project import is recreating an object that was deleted when an earlier import into that project
+    /// failed, and whose data no server still has. The id must be reused, because a guest finds its disks by their ids.
     fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
         let Some(own) = self.operations.get(fence.operation).filter(|it| it.work.is_project_import()) else {
             return false;

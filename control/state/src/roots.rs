@@ -26,17 +26,17 @@ const MINUTE_MS: u64 = 60_000;
 /// each daily update window.
 const CHECK_INTERVAL_MS: u64 = 20 * 60 * MINUTE_MS;
 const RETRY: Backoff = Backoff::from_millis(MINUTE_MS, 60 * MINUTE_MS);
-/// How long a member may fail while it or its primary restarts.
+/// How long a database member may be failing and still count as restarting, or as waiting for its primary's restart.
 const RESTART_MS_MAX: u64 = 3 * MINUTE_MS;
 
-/// Why the update of a database is not complete, apart from members that await their turn.
+/// Why the update of a database is not complete, other than that its rolling restart has not reached every member yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateObstacle {
     /// A member has stopped recently, and may come back.
     Restarting,
     /// A member keeps failing, which also holds up the restarts of the others.
     Failing,
-    /// The newest revision lacks the engine or an extension.
+    /// The newest revision of the root file system lacks the database's engine or one of its extensions.
     Refused,
 }
 
@@ -140,12 +140,12 @@ impl State {
             || self.sandbox_nodes().any(lacks_it)
     }
 
-    /// The roots in use that the city builds.
+    /// The root file systems that are in use, and that the city must build or keep up to date.
     pub fn roots_to_build(&self, now: Timestamp) -> BTreeSet<RootSpec> {
         self.root_uses().into_iter().filter(|it| self.is_city_built(it, now)).map(|it| it.root).collect()
     }
 
-    /// The roots whose build or check for updates is due, those without any revision first.
+    /// The root file systems that are due for a build or an update check. Those that were never built come first.
     pub fn roots_due(&self, now: Timestamp) -> Vec<RootSpec> {
         let requested = self.settings.update_request(now).unwrap_or_default();
         let is_due = |used: &RootUse<'_>| {
@@ -187,14 +187,15 @@ impl State {
         }
     }
 
-    /// The root that the city has yet to build before any node can start the next release.
+    /// The root file system that the city has yet to build before any node can start the application's next release.
     pub fn awaited_root(&self, app: AppRecord<'_>) -> Option<RootSpec> {
         let program = &app.status.releases.get(&app.status.next?)?.template.program;
         let root = program.root_spec().filter(|it| it.recipe().is_some() && self.level >= Level::FOURTH)?;
         let home = app.spec.template.local_share().and_then(|share| self.server_of(share));
         let mut nodes = self.nodes_up().filter(|node| home.is_none_or(|home| home == node.id));
         let serves = |node: &Node| node.app_support.serves(program);
-        // If no server lacks the runtime, nothing is built: the release waits for a server that is down.
+        // If every server has the runtime installed, no root file system is built. The release is then only
+        // waiting for a server that is down.
         let is_served =
             nodes.any(serves) || (self.sandbox_nodes().any(serves) && self.sandbox_nodes().all(serves));
         (!is_served && self.root_archive(&root).is_none()).then_some(root)

@@ -1,4 +1,4 @@
-//! Collects the [settings](scp_model::saved) of backups, and finds the objects of running restores and proofs.
+//! Collects the [settings](scp_model::saved) of backups, and finds the objects of running restores and test restores.
 
 use scp_model::{
     Digest, Kind, ProjectId, Subject, Timestamp,
@@ -26,7 +26,8 @@ impl State {
         self.restorer_of(subject).filter(|it| it.work.is_proof())
     }
 
-    /// Whether a service must not start or admit clients, because the failure of its restore or import would still delete it.
+    /// Whether a service must not start or admit clients yet, because its restore or import is still running
+    /// and deletes the service if it fails.
     pub fn is_held_by_restore(&self, subject: Subject) -> bool {
         self.held_by_operation(subject).is_some()
     }
@@ -154,7 +155,7 @@ impl State {
                     (app.template, code) = (live.template.clone(), live.code);
                 }
             }
-            // A restored database has its own keys and history.
+            // Do not save a database's keys and backup history, because a restored database gets its own.
             Spec::Database(it) => {
                 (it.secret, it.encryption, it.from) = (Digest::default(), Encryption::Off, None);
                 (it.former_versions, it.restored_at) = (Vec::new(), Timestamp(0));

@@ -27,7 +27,8 @@ fn holding_of(subject: Subject) -> Option<Holding> {
 }
 
 impl State {
-    /// Whose data a reader of this object sees.
+    /// The data that reading this object exposes, for residency checks. A load balancer, for example, exposes
+    /// the data of its VMs.
     pub(crate) fn parts_of_subject(&self, subject: Subject) -> Vec<Part> {
         if let Some(holding) = holding_of(subject) {
             return self.parts_of(holding);
@@ -59,13 +60,13 @@ impl State {
         }
     }
 
-    /// The most sensitive class among `parts`.
+    /// The most sensitive data class among `parts`.
     pub(crate) fn class_of_parts(&self, parts: &[Part]) -> Option<DataClass> {
         parts.iter().map(|part| part.class.unwrap_or(self.class_of_project(part.project))).max()
     }
 
-    /// Why an object's data may not pass through a node. A node that still stores the data may also serve it,
-    /// because it sees nothing new.
+    /// Why the residency rules forbid an object's data to pass through a node. A node that still stores the
+    /// data is exempt, because serving it discloses nothing new to that node.
     pub fn forbids_transit(&self, subject: Subject, node: &Node, now: Timestamp) -> Option<Forbidden> {
         if holding_of(subject)
             .is_some_and(|holding| self.residency.holdings.contains_key(&(node.id, holding)))
@@ -89,7 +90,7 @@ impl State {
         self.forbids_transit(Subject::Resource(owner.key()), node, self.time).is_none()
     }
 
-    /// Why a node may not have the folder of a schedule.
+    /// Why the residency rules forbid a node to hold the folder of a backup schedule.
     pub fn forbids_schedule(
         &self,
         project: ProjectId,
@@ -99,12 +100,13 @@ impl State {
         self.forbids_parts(&self.parts_of_schedule(Some(project), schedule), self.location(node), self.time)
     }
 
-    /// Why a country may not see what is in a project. Names and labels count as its most sensitive data.
+    /// Why the residency rules forbid showing a project's contents to a country. Names and labels are treated
+    /// like the project's most sensitive data.
     pub fn forbids_project(&self, project: ProjectId, country: Country, now: Timestamp) -> Option<Forbidden> {
         self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
     }
 
-    /// Checks that a project may receive another city's image of this class, and that a node may store it.
+    /// Checks that a project may receive another city's image of this data class, and that the node may store the image.
     pub fn accepts_class(&self, project: ProjectId, class: DataClass, node: &Node) -> Result<(), Rejection> {
         let residency = self.residency.projects.get(&project).cloned().unwrap_or_default();
         if residency.all().any(|rules| rules.class() < class) {
@@ -127,8 +129,8 @@ impl State {
         self.city.iter().map(|city| city.country).chain(servers).chain(partners).collect()
     }
 
-    /// If the code is not a country's, returns the code to use instead. A code that the city, a server or a
-    /// partner already has stays usable.
+    /// If `country` is a common mistake for a country code, such as `UK`, returns advice on what to use
+    /// instead. A wrong code that the city, a server or a partner already has stays usable.
     pub fn misnomer(&self, country: Country) -> Option<&'static str> {
         country.misnomer().filter(|_| !self.countries().contains(&country))
     }

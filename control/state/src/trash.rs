@@ -8,7 +8,7 @@ use scp_model::{
 
 use crate::{State, apply::root_volume_id, derived};
 
-/// A replica or member of an entry of the trash.
+/// A volume replica or database member whose resource is in the trash.
 #[derive(Debug, Clone, Copy)]
 pub struct TrashedCopy<'a> {
     pub entry: &'a Resource,
@@ -35,7 +35,8 @@ impl State {
         entry.filter(|entry| entry.is_trashed() && !entry.is_purged() && entry.trash_subject() == subject)
     }
 
-    /// Whether a deleted object still has its id: it is in the trash, or its snapshots keep its volume.
+    /// Whether a deleted object's id is still in use: the object is in the trash, or its purged volume is
+    /// retained because it holds snapshots.
     pub(crate) fn is_id_kept(&self, subject: Subject) -> bool {
         let volume =
             if let Subject::Vm(vm) = subject { Unit::Replica(root_volume_id(vm)).subject() } else { subject };
@@ -75,7 +76,7 @@ impl State {
             Holding::Image(id) => self.compute.images.get(&id).is_some_and(|image| {
                 image.is_deleted && !image.is_archive && self.volumes_from(id).all(Resource::is_trashed)
             }),
-            // A schedule decides how long a volume's backups stay.
+            // The retention of a volume's backups is set by their schedule, not by the trash.
             Holding::VolumeBackup(_) | Holding::Log => false,
         }
     }
@@ -102,7 +103,8 @@ impl State {
         self.deleted_on(node).filter(move |it| !self.is_needed_by_snapshot(it.entry.key()))
     }
 
-    /// The deleted replicas on a node, including those that snapshots need.
+    /// A node's replicas and members of deleted volumes and databases, including replicas that are retained
+    /// because they hold snapshots.
     pub(crate) fn deleted_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
         self.units_on(node).filter_map(move |unit| {
             let Subject::Resource(key) = unit.subject() else { return None };

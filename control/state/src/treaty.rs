@@ -132,7 +132,7 @@ pub fn offer(terms: TreatyTerms, controller: &str, signer: &dyn Signatory) -> St
     write(&document)
 }
 
-/// Checks a treaty that the other city signed, and signs it where this one has not yet.
+/// Verifies a treaty that the other city has signed, and adds this city's signature if it is missing.
 pub fn accept(
     text: &str,
     controller: Option<&str>,

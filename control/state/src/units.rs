@@ -106,8 +106,8 @@ impl State {
         nodes.filter_map(|(unit, node)| self.evictions.get(&(*node, *unit)))
     }
 
-    /// A node that is up and still has to remove the unit. A node that is down cannot be asked; its remains
-    /// are fenced by their epoch, and it removes them before anything else when it returns.
+    /// A node that is up and still has to remove the unit. Nodes that are down are ignored: their old
+    /// placement is fenced by its epoch, and they remove it first when they return.
     pub fn holdout(&self, unit: impl Into<Unit>) -> Option<&Node> {
         if scp_mutant::on("holdout-ignored") {
             return None;
@@ -119,8 +119,8 @@ impl State {
         nodes.find(|node| node.is_up())
     }
 
-    /// Whether a VM may be bound now: it is pending, no node that is *up* still has to remove it, and its volumes can be
-    /// opened.
+    /// Whether a VM may be placed on a node now: it is pending, no node that is *up* still has to remove it,
+    /// and its volumes can be opened.
     pub fn may_bind(&self, vm: &Vm) -> bool {
         vm.status.phase == VmPhase::Pending
             && vm.placement.is_none()

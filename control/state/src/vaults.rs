@@ -21,19 +21,19 @@ pub fn fetched_id(database: ResourceId) -> ResourceId {
 }
 
 impl State {
-    /// The backup target in a partner city. It makes the backups of the vault there.
+    /// The backup target that stores its backups in this partner city's vault, with the target's name.
     pub fn target_in(&self, partner: &Name) -> Option<(&Name, &BackupTarget)> {
         let location = TargetLocation::Partner { city: partner.clone() };
         self.backups.targets.iter().find(|(_, it)| it.access.location == location)
     }
 
-    /// The vault whose backups a target at this location makes, with the partner's name.
+    /// If a backup target's location is a partner city, returns that partner's name and vault.
     pub fn vault_at(&self, location: &TargetLocation) -> Option<(&Name, &Vault)> {
         let TargetLocation::Partner { city } = location else { return None };
         self.residency.vaults.get_key_value(city)
     }
 
-    /// Translates a command about a vault into a change of its target.
+    /// Translates a command that changes a vault into the equivalent change of the backup target in that partner city.
     pub(crate) fn target_change_of(&self, command: &ChangeVault) -> Option<ChangeTarget> {
         let (name, target) = self.target_in(&command.city)?;
         let change = match &command.change {
@@ -90,13 +90,13 @@ impl State {
         Some(format!("it may not be in {}: {forbidden}", treaty.country))
     }
 
-    /// The most sensitive class of a project, also under rules that are not in force yet.
+    /// A project's most sensitive data class, including under residency rules that are not in force yet.
     pub(crate) fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
         let rules = self.residency.projects.get(&project).into_iter().flat_map(|it| it.all());
         rules.map(|it| it.class()).max().unwrap_or_default()
     }
 
-    /// The projects that do not go to a vault, each with the reason.
+    /// The projects that are excluded from backups to this partner's vault, each with the reason.
     pub fn left_out_of_vault(&self, partner: &Name, now: Timestamp) -> Vec<(ProjectId, String)> {
         let projects = self.tenancy.projects.keys().copied();
         projects
@@ -104,8 +104,8 @@ impl State {
             .collect()
     }
 
-    /// The node that runs vault backups and restores. The data passes through it, so it is a node that the
-    /// fewest policies forbid. It does no harm if two nodes briefly both run, because a vault is append-only.
+    /// The node that runs vault backups and restores. The data passes through it, so the node that the fewest data policies
+    /// forbid is chosen. Two nodes may briefly both have this role, which is harmless because a vault is append-only.
     pub fn vault_runner(&self, now: Timestamp) -> Option<NodeId> {
         let bans = |node: &Node| {
             let projects = self.residency.projects.keys();

@@ -22,7 +22,8 @@ impl State {
         self.snapshot_parts(vm).filter(|(_, part)| part.name == *name).collect()
     }
 
-    /// The VM's volume that an image of `source` reverts: the same volume, or its replacement.
+    /// The volume that is reverted to a snapshot taken of `source`: that volume itself, or the one that has
+    /// replaced it in the VM.
     pub fn volume_to_revert(&self, vm: VmId, source: &SourceVolume) -> Option<(&Resource, &Volume)> {
         let replaces = |(resource, volume): &(&Resource, &Volume)| match source.is_root {
             true => volume.is_root,

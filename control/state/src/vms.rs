@@ -17,10 +17,11 @@ impl State {
         spec.hardware.firmware.unwrap_or(if is_uefi { Firmware::Uefi } else { Firmware::Bios })
     }
 
-    /// The placement whose UEFI variables and TPM state this node may report. A guest that leaves its node still writes them
-    /// while it shuts down.
+    /// The placement epoch under which this node may report the VM's UEFI variables and TPM state. A
+    /// placement that is being evicted counts too, because the guest still writes both while it shuts down.
     pub fn firmware_epoch(&self, vm: VmId, node: NodeId) -> Option<Epoch> {
-        // The files of a migration's destination are outdated until the guest has run there.
+        // Accept no report from a migration's destination until the guest has run there, because its UEFI and
+        // TPM files are outdated until then.
         let vm = self.compute.vms.get(&vm).filter(|vm| !vm.is_resuming())?;
         match vm.placement {
             Some(placement) => (placement.node == node).then_some(placement.epoch),
@@ -31,7 +32,7 @@ impl State {
     /// The project's VMs, ordered by name.
     pub fn vms_of(&self, project: ProjectId) -> impl Iterator<Item = &Vm> {
         let scope = NameScope::Vms(project);
-        // A name begins with a letter or a digit, and `0` sorts first among those.
+        // Start the range at `0`, the lowest possible name: every name begins with a letter or a digit.
         let names = self.derived.names.range((scope, Name::new("0").expect("`0` is a name"))..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
             Subject::Vm(id) => self.compute.vms.get(id),

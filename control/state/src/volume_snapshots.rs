@@ -71,14 +71,14 @@ impl State {
         self.derived.image_users.contains_key(&image) && self.compute.vms.values().any(reads)
     }
 
-    /// Whether a volume's replicas need no running process: the volume is in the trash and has no snapshots,
-    /// which are read and copied even without a head.
+    /// Whether a volume's replicas need no running process: the volume is in the trash and has no snapshots.
+    /// Snapshots need that process, because they are read and copied even when the volume has no head.
     pub fn is_dormant_volume(&self, volume: ResourceId) -> bool {
         self.is_trashed(Unit::Replica(volume).subject())
             && self.storage.volumes.get(&volume).is_none_or(|it| it.snapshots.is_empty())
     }
 
-    /// The image of a snapshot that is needed, and would be lost with the volume's replicas.
+    /// A snapshot image that depends on this volume's replicas: its data is stored in them, or a revert is reading it from them.
     pub fn dependent_image(&self, volume: ResourceId) -> Option<&Image> {
         let mut held =
             self.storage.volumes.get(&volume)?.snapshots.iter().filter(|it| !it.holders.is_empty());
@@ -123,7 +123,7 @@ impl State {
         Ok(())
     }
 
-    /// Checks that an image whose data is in the replicas can get a copy of it.
+    /// Checks that a snapshot's data can be copied from the volume's replicas into its image.
     pub(crate) fn can_copy_snapshot(&self, image: &Image) -> Result<(), Rejection> {
         self.is_no_lost_snapshot(image)?;
         if image.is_in_replicas() && image.content.virtual_size_bytes > IMAGE_BYTES_MAX {

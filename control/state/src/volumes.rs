@@ -68,8 +68,8 @@ impl State {
         self.volumes_of(vm).map(|(volume, _)| volume).find(is_lost)
     }
 
-    /// A node that still has to remove the former contents of a reverted volume of the VM. The volume starts
-    /// over once it has.
+    /// A node that still has to remove an old replica of one of the VM's reverted volumes. The volume gets
+    /// new replicas only after that.
     pub fn old_copy_on(&self, vm: VmId) -> Option<&Node> {
         let is_nowhere =
             |id: &ResourceId| self.storage.volumes.get(id).is_some_and(|status| status.replicas.is_empty());
@@ -97,7 +97,7 @@ impl State {
         })
     }
 
-    /// Whether the city would lose acknowledged writes of a volume with a node.
+    /// Whether losing this node would lose acknowledged writes of the volume.
     pub fn is_only_copy(&self, volume: ResourceId, node: NodeId) -> bool {
         let status = self.storage.volumes.get(&volume);
         status.filter(|status| status.contents != Contents::Untouched).is_some_and(|status| {

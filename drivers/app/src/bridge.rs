@@ -31,8 +31,8 @@ use crate::{
 
 const BRIDGE: &str = "services";
 const TASK_CARD: &str = "eth1";
-/// Candidate subnets. The first that does not overlap the project's network is used. Images trust proxies in
-/// Docker's range, and LANs avoid that range.
+/// Candidate subnets for the bridge. The first that does not overlap the project's network is used. Docker's
+/// range is preferred, because container images trust proxies in it and LANs avoid it.
 const PREFIXES: [[u8; 3]; 3] = [[172, 17, 255], [192, 168, 255], [10, 255, 255]];
 /// Host parts (last bytes) of the addresses.
 const GATEWAY: u8 = 1;

@@ -39,7 +39,8 @@ use crate::{
     tree::through,
 };
 
-/// The user ids of applications. Those of databases start at `0x4000_0000`; the first range here owns added roots.
+/// The range of user ids for applications. It follows the block of ids that owns the added root file systems.
+/// The ids of databases start at `0x4000_0000`.
 const IDS_OF_APPS: std::ops::Range<u32> = filesystem::OWNER_OF_ROOTS + IDS..0x7000_0000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time for the process to exit and the supervisor to clean up, in addition to the time for requests in
@@ -77,7 +78,8 @@ impl Instances {
         Self { config, claimed: Mutex::default(), store: Mutex::default(), heartbeats: Mutex::default() }
     }
 
-    /// Starts the instance's supervisor, unless the instance exists. Only then is a new veth pair created.
+    /// Creates the instance's network, with a new veth pair, and starts its supervisor. If the instance
+    /// already exists, only returns its state.
     pub async fn ensure(&self, order: &EnsureInstance, inputs: &Inputs) -> io::Result<InstanceFact> {
         let (key, paths) = (order.key, self.config.instance(order.key));
         let _claim = self.claim(key).await;
@@ -248,7 +250,8 @@ impl Instances {
             let dir = File::open(&paths.run)?;
             match UnixStream::connect(through(&dir).join(TERMINAL_SOCKET)).await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
-                // The socket refuses clients between `bind` and `listen`, and after its first, whose start is recorded.
+                // The socket refuses connections between `bind` and `listen`, and again once it has a client.
+                // Retry only in the first case, in which the outcome file does not exist yet.
                 Err(error)
                     if error.kind() == io::ErrorKind::ConnectionRefused && !paths.outcome().exists() =>
                 {
@@ -387,8 +390,8 @@ fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
     state_with(paths, process::find(&paths.pid()))
 }
 
-/// Reads an instance's state. The caller must look up the supervisor first, because a supervisor writes its
-/// last state and then exits.
+/// Reads an instance's state, given its supervisor's pid. The pid must be looked up before the state is read,
+/// or a supervisor could write its last state and exit in between.
 fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Result<Option<InstanceRun>> {
     match read_json(&paths.state())? {
         Some(ended @ (InstanceRun::Succeeded | InstanceRun::Failed { .. })) => Ok(Some(ended)),

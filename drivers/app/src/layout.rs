@@ -54,8 +54,8 @@ pub struct Limits {
     pub unpacked_mib: u64,
     /// A build that is idle for this long has failed.
     pub build_time: Duration,
-    /// A web process that has not responded for this long is restarted, and is `Unhealthy` after a third of
-    /// it. It is much longer than the failover of a share or a database.
+    /// How long a web process may be unresponsive before it is restarted. It is reported `Unhealthy` after a
+    /// third of this time. The limit is much longer than the failover of a share or a database.
     pub silence: Duration,
     /// Time allowed for requests in progress when an instance is removed.
     pub drain: Duration,
@@ -91,8 +91,8 @@ pub struct Inputs {
     /// The share of a persistent application, if this node serves it. It is not among `shares`.
     #[serde(default)]
     pub local_share: Option<LocalShare>,
-    /// With a NIC: the name of the outer end of its veth pair. That end is down; the process starts when it
-    /// is up.
+    /// The name of the node's end of the instance's veth pair, if it has a NIC. That link is created down,
+    /// and the instance's process starts once it is up.
     pub link: Option<String>,
     /// MTU of the instance's NIC.
     #[serde(default)]
@@ -104,7 +104,7 @@ pub struct Inputs {
 pub struct LocalShare {
     /// PID file of a process in whose mount namespace the share is mounted, once the server is ready.
     pub server: PathBuf,
-    /// The share's files in that namespace.
+    /// Path of the share's files in the mount namespace of `server`.
     pub path: PathBuf,
     /// Directory of pid files. Each process registered here is stopped before the share's server.
     pub users: PathBuf,
@@ -129,13 +129,13 @@ pub(crate) struct Spec {
     pub(crate) order: EnsureInstance,
     pub(crate) inputs: Inputs,
     pub(crate) first_id: u32,
-    /// The service that the user has named. A terminal enters its sandbox, if that runs.
+    /// The Compose service that the user has selected. If it is running, a terminal opens in its sandbox.
     #[serde(default)]
     pub(crate) named_service: Option<Name>,
 }
 
 impl Spec {
-    /// Adapts a size limit to what this build produces.
+    /// Multiplies a size limit by [`BUNDLE_FACTOR`] if the build's result holds the images of Compose services.
     pub(crate) fn build_mib(&self, limit: u64) -> u64 {
         if self.order.program.is_composed() { limit * BUNDLE_FACTOR } else { limit }
     }
@@ -155,8 +155,8 @@ impl Spec {
         self.order.service.as_ref().filter(|_| self.order.work == Work::Web)
     }
 
-    /// Containers have distinct host names, which programs put into lock files and announce to their peers. The variable
-    /// `HOSTNAME` selects one of the service's aliases.
+    /// The sandbox's host name. Each service has its own, as under Docker, because programs put it into lock
+    /// files and announce it to their peers. The variable `HOSTNAME` selects one of the service's aliases.
     pub(crate) fn hostname(&self) -> &str {
         let order = &self.order;
         let own = order.service.as_ref().zip(order.own_service()).filter(|_| order.program.is_composed());

@@ -64,8 +64,8 @@ pub use roots::{RootBuild, can_build_roots};
 pub use runtime::installed::{packages, runtimes};
 pub use spool::{Mail, MailId, MailReplica, Spool};
 
-/// Runs the program as a supervisor or a job, if its arguments say so. Both names start with `app-`. Call it before any
-/// thread is started.
+/// Runs this process as a supervisor (`app-instance`) or a job (`app-job`), if the arguments name one. Must
+/// be called before any thread is started.
 pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
     match arguments {
         [name, file] if name == supervisor::COMMAND => Some(supervisor::main(file.as_ref())),

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::layout::Spec;
 
 const FILE: &str = "instances.log";
-/// Maximum size of the log file, and of its predecessor.
+/// Maximum size of the current log file, and of the rotated one.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const LINE_BYTES_MAX: usize = 8 << 10;
 /// Log rate limit per instance. The supervisor's CPU time and the disk's bandwidth are outside the sandbox's
@@ -188,7 +188,8 @@ pub(crate) fn now_us() -> u64 {
 
 fn secrets(order: &EnsureInstance) -> Vec<String> {
     let is_secret = |name: &str| {
-        // Strip the name of the variable's service, such as `keycloak`.
+        // A Compose service's variable is named `SERVICE/NAME`. Strip the service, or one such as `keycloak`
+        // would make all its variables look like secrets.
         let name = name.split_once('/').map_or(name, |it| it.1).to_uppercase();
         SECRET_NAMES.iter().any(|part| name.contains(part))
     };

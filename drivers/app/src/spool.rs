@@ -56,7 +56,7 @@ impl MailId {
     }
 }
 
-/// A copy of a mail that the node `origin` delivers.
+/// A replica of a queued mail. The node `origin` has the original, and is responsible for its delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MailReplica {
     pub id: MailId,
@@ -130,7 +130,7 @@ impl Spool {
         }
     }
 
-    /// Creates an application's queue, or gives it its key again.
+    /// Creates an application's mail queue if it is missing, and installs the queue's encryption key.
     pub fn open(&self, app: ResourceId, key: Digest) -> io::Result<()> {
         self.create(app)?;
         self.create_run_dir()?;
@@ -206,7 +206,7 @@ impl Spool {
     pub fn read(&self, id: MailId) -> io::Result<Mail> {
         let stored = Wrapped(self.read_encrypted(id)?);
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the mail's file is damaged");
-        // The city may have enabled encryption after the mail was queued.
+        // Also try the fixed key for unencrypted cities, because the city may have enabled encryption after the mail was queued.
         let ciphers = [self.key(id.app)?, Self::PUBLIC_KEY].map(|key| cipher(id.app, key));
         let plain = ciphers.iter().find_map(|(keyring, name)| keyring.open(*name, &stored).ok().flatten());
         let mut plain = plain.ok_or_else(damaged)?;
@@ -216,7 +216,8 @@ impl Spool {
     }
 }
 
-/// Replication of the mail queue. Files are copied encrypted, so a locked node can hold replicas.
+/// Replication of the mail queue. Files are copied encrypted, so a node can hold replicas even while its
+/// encryption keys are locked.
 impl Spool {
     pub(crate) fn socket(&self) -> PathBuf {
         self.run.join("mail-keys/sync")

@@ -1,4 +1,4 @@
-//! A directory with a tenant's files, in which root works. The kernel resolves every path within the directory, so no link
+//! A directory with a tenant's files, accessed as the root user. The kernel resolves every path within the directory, so no link
 //! leads out of it.
 
 use std::{
@@ -22,7 +22,7 @@ use crate::tool::Context;
 /// Maximum size of a file that is read into memory.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
-/// A short path to an open file, which no link or rename can change.
+/// The path of an open file's descriptor in `/proc`. It is short, and no symlink or rename can redirect it.
 pub(crate) fn through(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
@@ -133,7 +133,8 @@ impl Tree {
         Ok(dir)
     }
 
-    /// Changes the file's owner to the tree's owner. A share assigns owners itself, and may refuse.
+    /// Changes the file's owner to the tree's owner. Errors are ignored, because a share assigns owners
+    /// itself and may refuse the change.
     pub(crate) fn give(&self, file: &File) {
         if self.owner.is_some() {
             let _ = fchown(file, self.owner, self.owner);

@@ -57,10 +57,10 @@ pub fn of_schedule(
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hint {
-    /// restic finds the key itself, or reports why it cannot.
+    /// No key hint is needed: restic finds the key itself, or reports why it cannot.
     Unnecessary,
     Key(String),
-    /// Every key was tried.
+    /// The password opens none of the repository's keys.
     WrongPassword,
 }
 

@@ -138,7 +138,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// The volume's name, in a backup that is one file.
+    /// The volume's name if the backup is a single file `NAME.img`, as in releases up to 0.3.
     fn image_name(&self) -> Option<&str> {
         self.paths.first()?.trim_start_matches('/').strip_suffix(".img")
     }
@@ -147,7 +147,7 @@ impl Snapshot {
 impl Repository {
     pub async fn new(folder: &str, key: &str) -> Self {
         let (place, progress) = (place(folder), Progress::default());
-        // restic reports an unreadable folder with the first command.
+        // Ignore errors: if the backup folder is unreadable, the first restic command reports that.
         let hint = progress.watch(None, keys::hint(&place, key)).await.ok().and_then(io::Result::ok);
         Self {
             folder: folder.to_owned(),
@@ -200,7 +200,7 @@ impl Repository {
     async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
         let tags: Vec<&str> = tags.into_iter().flat_map(|tags| ["--tag", tags]).collect();
         let said = self.run(&[&["snapshots", "--json", "--no-lock"], &tags[..]].concat()).await?;
-        // An empty repository prints `null`.
+        // restic prints `null` instead of an empty list if there are no snapshots.
         serde_json::from_str::<Option<Vec<Snapshot>>>(&said).map(Option::unwrap_or_default).map_err(failed)
     }
 

@@ -12,7 +12,8 @@ pub async fn reset(scratch: &Path) -> io::Result<TempDir> {
     TempDir::new_in(std::path::absolute(scratch)?)
 }
 
-/// Fetched files that wait on disk. Each is stored under its position in `names`, because a name comes from the backup.
+/// Temporary disk storage for files fetched from a backup. Each is stored under its index in `names`, because
+/// a name from a backup cannot be trusted as a path.
 pub struct Spool {
     directory: TempDir,
     names: Vec<String>,

@@ -27,8 +27,8 @@ const HELD_FOR: Duration = Duration::from_secs(3);
 /// Time allowed for open transactions to end. New clients wait meanwhile, and then for the next primary.
 pub(crate) const FINISHED_WITHIN: Duration = Duration::from_secs(4);
 
-/// Takes the lock on client connections. They pass through two processes, the proxy and the gateway, each of
-/// which holds it in shared mode.
+/// Locks the file that shows whether clients are connected. The proxy and the gateway, through which
+/// connections pass, hold it in shared mode, so an exclusive lock succeeds only without clients.
 fn lock(running: &Path, how: FlockOperation) -> io::Result<fs::File> {
     let file = scp_host::file::create_private(&running.join("clients"))?;
     flock(&file, how)?;

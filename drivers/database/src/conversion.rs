@@ -29,8 +29,8 @@ pub(crate) fn check_space(site: &Site) -> io::Result<()> {
     )))
 }
 
-/// Converts the data to the target version, and gives the sandbox the target's root. After an error the data
-/// is unusable.
+/// Converts the data to the target version, and switches the sandbox to that version's root file system.
+/// After an error the data is unusable.
 pub(crate) async fn convert(
     kind: database::Engine,
     site: &Site,
@@ -48,7 +48,7 @@ pub(crate) async fn convert(
     if kind == database::Engine::Postgres {
         let root = combine(&target.root, &site.programs.root, &both)?;
         let created = sandboxes.ensure(&Sandbox { root, ..sandbox.clone() }).await;
-        // Unmount the combined root here, because the sandbox has its own mount of it.
+        // Unmount the root file system with both versions from the node. The sandbox keeps its own mount of it.
         separate(&both)?;
         created?;
         let converted = engine.convert_files(&site.programs.version, locale);
@@ -59,8 +59,8 @@ pub(crate) async fn convert(
     vitals.while_working(WORKING_MAX, engine.complete_conversion()).await.unwrap_or_else(stalled)
 }
 
-/// Builds a root in which the programs of both versions run. The new one's libraries hide those of the same
-/// name.
+/// Overlays two root file systems, so that the programs of both engine versions run. If both have a library
+/// of the same name, the new one is used.
 fn combine(new: &Root, old: &Root, at: &Path) -> io::Result<Root> {
     separate(at)?;
     fs::create_dir_all(at.join("usr"))?;

@@ -55,7 +55,7 @@ use crate::{
 /// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
 /// it.
 const EVENTS_MAX: usize = 256;
-/// Most role changes finish within this time. Slower ones are reported when they are done.
+/// How long an op waits for a member to take its new role, which is usually enough. A slower change is reported when it is done.
 const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 const UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -151,12 +151,13 @@ impl Databases {
         has_backup(self.vaults(), id, spec).await
     }
 
-    /// Counts the database's backup files that the city would lose with a node.
+    /// Counts the database's backup files that only `node` stores.
     pub async fn backups_only_on(&self, node: NodeId, id: ResourceId, spec: &Database) -> io::Result<usize> {
         self.vaults().count_only_on(node, id, spec.period()).await
     }
 
-    /// Why the database's backups cannot restore a moment. `None` if they may, or a server does not answer.
+    /// Why the database's backups cannot restore a point in time. `None` if nothing rules the restore out, or
+    /// if a server does not respond.
     pub async fn restore_obstacle(
         &self,
         id: ResourceId,
@@ -392,7 +393,8 @@ impl Databases {
 }
 
 fn remove_files(paths: &Paths, id: ResourceId, epochs: &[Epoch], up_to: Epoch) -> io::Result<()> {
-    // Include `up_to`, whose directory a restored system disk may lack.
+    // Always include the epoch `up_to`: if the system disk was restored from an older copy, `epochs` may lack
+    // it although an added disk has its data.
     epochs.iter().chain([&up_to]).try_for_each(|epoch| crate::added_disk::remove(paths, id, *epoch))?;
     for dir in [paths.running(id), paths.database(id)] {
         ignore_missing(fs::remove_dir_all(&dir))?;

@@ -70,13 +70,13 @@ pub(crate) struct Site {
     pub(crate) settings: watch::Receiver<Settings>,
     /// [`Secrets::password`] of the database that the engine's data came from.
     pub(crate) secret: Digest,
-    /// The current secrets, which change when the database is converted.
+    /// The current secrets, which change when the database is converted to encryption at rest.
     pub(crate) secrets: watch::Receiver<Secrets>,
     pub(crate) database: ResourceId,
     /// The run directory in which this node's proxy is found.
     pub(crate) run: PathBuf,
     pub(crate) programs: Programs,
-    /// The backup period that the member's data belongs to.
+    /// The time range of the backups that match the member's data. A major upgrade or a restore starts a new period.
     pub(crate) period: Period,
 }
 
@@ -85,7 +85,7 @@ impl Site {
         self.secrets.borrow().backups
     }
 
-    /// The owner's settings that are valid for the engine's memory.
+    /// The settings that the database's owner has chosen, without those that are invalid for the engine's memory size.
     pub(crate) fn valid_settings(&self, engine: database::Engine) -> Vec<(&'static Setting, String)> {
         settings::valid(engine, &self.settings.borrow(), self.resources.memory_mib)
     }
@@ -172,7 +172,7 @@ impl Site {
         let _ = timeout(within, closed).await;
     }
 
-    /// Waits for the engine's exit for as long as it is working.
+    /// Waits for the engine to exit as long as it makes progress, and returns whether it has exited.
     pub(crate) async fn has_ended(&self) -> bool {
         self.vitals().while_working(SHUTDOWN_TIMEOUT, self.gone()).await.is_some()
     }
@@ -308,7 +308,8 @@ pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
 pub(crate) trait Engine: BackupSource {
     /// Creates an empty database.
     async fn create(&self, locale: Option<&str>) -> io::Result<()>;
-    /// Fails if the data of this stopped engine must not be converted. The engine is stopped afterwards unless it fails.
+    /// Checks that a stopped engine's data can be converted to a later major version. After a successful
+    /// check, the engine is stopped again.
     async fn check_convertible(&self) -> io::Result<()> {
         Ok(())
     }
@@ -318,7 +319,7 @@ pub(crate) trait Engine: BackupSource {
     }
     /// Starts with the data of an earlier major version, brings it up to date, and shuts down.
     async fn complete_conversion(&self) -> io::Result<()>;
-    /// Applies the site's settings to an engine that runs, as far as that is possible without a restart.
+    /// Applies the owner's settings to a running engine, as far as that is possible without a restart.
     async fn apply_settings(&self) -> io::Result<()>;
     /// Whether some settings take effect only after a restart.
     async fn needs_restart(&self) -> io::Result<bool> {
@@ -354,7 +355,7 @@ pub(crate) trait Engine: BackupSource {
     fn missing_logs(&self) -> Option<Vec<String>> {
         None
     }
-    /// Installs the leading files of [`Self::missing_logs`], which were fetched to `/data/restore`.
+    /// Installs the first few files of [`Self::missing_logs`], which were fetched from the archive to `/data/restore`.
     async fn install_logs(&self, _names: &[String]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -371,18 +372,19 @@ pub(crate) trait Engine: BackupSource {
     async fn activity(&self) -> io::Result<Activity>;
     /// A counter of the transactions that have ended. It may restart with the engine.
     async fn transactions(&self) -> io::Result<u64>;
-    /// The diverged transactions of a stopped former primary, or of a running replica. The current primary must be reachable.
+    /// Finds the transactions that this member has and the current primary lacks. The member is a stopped
+    /// former primary or a running replica. The current primary must be reachable.
     async fn left_over(&self) -> io::Result<Option<LeftOver>>;
     /// Starts or stops replication on a running replica.
     async fn follow(&self, follows: bool) -> io::Result<()>;
-    /// Makes the next promotion start a new timeline, as PostgreSQL's always does. Otherwise a restored member would
-    /// reuse the positions of commits that an absent replica has.
+    /// Makes the next promotion start a new timeline, as PostgreSQL always does. Otherwise a member that was
+    /// restored to older data would reuse log positions at which an absent replica has different commits.
     fn end_timeline(&self) {}
     async fn promote(&self) -> io::Result<()>;
     /// Writes a checkpoint, after which other members can be rewound to this one.
     async fn checkpoint(&self) -> io::Result<()>;
     async fn ask(&self, asked: &Asked) -> io::Result<()>;
-    /// The acknowledgements that the engine was last configured to require.
+    /// Which replicas must acknowledge a commit, as last configured in the engine.
     fn asked(&self) -> Option<Asked>;
     /// Reconciles the users with their password verifiers, the databases and their extensions.
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()>;

@@ -48,7 +48,7 @@ impl Private<'_> {
         self.log.with_extension("log.sealed")
     }
 
-    /// Redirects the log to `memory`, keeping its previous end. The engine must be stopped.
+    /// Redirects the engine's log to the in-memory file `memory`, carrying over its last lines. The engine must be stopped.
     pub(crate) fn move_to(&self, memory: &Path) -> io::Result<()> {
         if self.log.is_symlink() && self.log.exists() {
             return Ok(());
@@ -78,7 +78,7 @@ impl Private<'_> {
     }
 }
 
-/// Frees the start of a log. Its length stays, so readers keep their offsets.
+/// Frees the start of a log by punching a hole. The file's length is unchanged, so readers' offsets stay valid.
 fn punch_start(log: &fs::File, length: u64) -> io::Result<()> {
     let bytes = length.saturating_sub(IN_MEMORY_BYTES).max(1);
     Ok(fallocate(log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, bytes)?)
@@ -103,7 +103,8 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
     if bytes > BYTES_MAX {
         file.seek(io::SeekFrom::Start(start))?;
         let end = start + io::copy(&mut file, &mut create_private(&log.with_extension("log.1"))?)?;
-        // Only ext4 and XFS can remove the start. A truncation would lose what was appended since the copy.
+        // Cut off the start of the file, which only ext4 and XFS support. Truncating the file would lose the
+        // lines that were appended since it was copied.
         fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, (end - 1) / seen.blksize() * seen.blksize())
             .or_else(|_| punch_start(&file, end))?;
     } else if seen.blocks() * SECTOR_BYTES < bytes + RESERVED_BYTES / 2 {

@@ -21,13 +21,13 @@ use crate::{paths::running, reach::Way};
 
 /// Duration of a lease. It is shorter than the silence after which the leader declares a node down.
 const LASTS: Duration = Duration::from_secs(2);
-/// Witnesses are asked for a renewal when less than this is left. The city renews the lease each second, so
-/// this is rarely needed.
+/// When less than this is left of its lease, a primary requests a renewal from its witnesses (the confirmed
+/// replicas). That is rare, because `scpd` renews the lease each second.
 const RENEW_BELOW: Duration = Duration::from_millis(700);
 
 const BY_CITY: &str = "lease-by-city";
 const BY_WITNESS: &str = "lease-by-witness";
-/// A witness's record of when the last lease that it granted ends, and to whom it grants leases.
+/// Files in which a replica records when the last lease that it granted ends, and to which primary it grants leases.
 const GRANTED: &str = "lease-granted";
 const GRANTED_TO: &str = "lease-granted-to";
 
@@ -80,8 +80,9 @@ impl Lease {
         self.end().saturating_sub(since_boot() + RENEW_BELOW).min(LASTS)
     }
 
-    /// Requests a renewal from the witnesses if the lease expires soon. If there are no witnesses, either no
-    /// member can take over, or the owner accepts data loss in a failover.
+    /// If the lease expires soon, requests a renewal from the witnesses: the confirmed replicas, which could
+    /// take over. Without witnesses the lease is simply renewed, because either no member can take over, or
+    /// the owner accepts data loss in a failover.
     pub(crate) async fn renew_by_witnesses(&self, way: &Way, witnesses: &[NodeAddress]) -> io::Result<()> {
         let asked_at = since_boot();
         if self.end() > asked_at + RENEW_BELOW {
@@ -90,7 +91,7 @@ impl Lease {
         if !witnesses.is_empty() {
             let request = format!("lease {} {}", self.database, way.me);
             let answers = witnesses.iter().map(|witness| Box::pin(way.ask(*witness, &request)));
-            // A late answer is safe, because the lease counts from the request.
+            // A late response is safe, because the lease's duration counts from when the request was sent.
             tokio::time::timeout(LASTS, futures::future::select_ok(answers)).await??;
         }
         self.write(BY_WITNESS, asked_at)
@@ -100,7 +101,7 @@ impl Lease {
         fs::read_to_string(self.dir.join(GRANTED_TO)).ok()?.parse().ok()
     }
 
-    /// Sets the primary for which this member is a witness from now on.
+    /// Sets the primary to which this replica grants leases.
     pub(crate) fn set_grantee(&self, primary: Option<NodeId>) -> io::Result<()> {
         if self.grantee() == primary {
             return Ok(());
@@ -111,7 +112,7 @@ impl Lease {
         )
     }
 
-    /// Handles a primary's lease request on a witness.
+    /// Grants a lease to `primary`, if this replica still follows it.
     pub(crate) fn grant(&self, primary: NodeId) -> io::Result<()> {
         let check = || match self.grantee() == Some(primary) {
             true => Ok(()),

@@ -171,10 +171,10 @@ impl MariaDb {
         self.binlogs.forget().await;
         *self.polled() = Polled::default();
         self.is_shutting_down.store(false, Ordering::Relaxed);
-        // Fix malloc's threshold, or each thread keeps the buffers of its largest row, up to 32 MiB each.
+        // Pin malloc's mmap threshold, or each thread keeps the buffers of its largest row, up to 32 MiB each.
         let environment = ["env", "MALLOC_MMAP_THRESHOLD_=1048576"];
-        // Tables of other storage engines are corrupt after a power cut. Dumps that name such an engine can
-        // still be loaded.
+        // Enforce InnoDB, because tables of other storage engines are corrupt after a power cut. Dumps that
+        // name another engine can still be loaded.
         let always = [PROGRAM, "--defaults-file=/data/conf/my.cnf", "--enforce-storage-engine=InnoDB"];
         let words = [&environment[..], &always, further].concat();
         let answered = async {
@@ -196,7 +196,7 @@ impl MariaDb {
         io::Error::other(last.or_else(|| log.lines().last()).unwrap_or("MariaDB ended at once").to_owned())
     }
 
-    /// Starts a copied member's transaction log at the position that the copy recorded beside its data.
+    /// After the member was cloned from the primary, starts its binlog at the position that the clone recorded beside the data.
     async fn begin_copy(&self) -> io::Result<()> {
         let Some(info) = copies::info_file(&self.data(), "binlog_info") else { return Ok(()) };
         let text = fs::read_to_string(&info)?;
@@ -217,8 +217,8 @@ impl MariaDb {
         lock(&self.advisor)
     }
 
-    /// Switches to a new primary identity (server id) for the following transactions, unless this member
-    /// wrote the last one.
+    /// Sets the server id under which this primary writes. It keeps its previous id only if it wrote the last
+    /// transaction and its timeline has not been ended.
     async fn sign(&self, may_have_clients: bool) -> io::Result<()> {
         let kept = self.site.data.join("conf/identity");
         let (signed, _) = self.applied().await?;
@@ -264,7 +264,7 @@ fn confirmer(node: NodeId) -> String {
 
 #[async_trait]
 impl Engine for MariaDb {
-    /// Ignores the locale, which MariaDB sets for each inner database: see [`users::settle`].
+    /// Creates an empty database. The locale is ignored here, because MariaDB sets it per schema: see [`users::settle`].
     async fn create(&self, _: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.data());
         config::write(&self.site)?;
@@ -311,7 +311,8 @@ impl Engine for MariaDb {
 
     async fn rewind(&self) -> io::Result<()> {
         self.binlogs.skip_numbers_if_due()?;
-        // Discard what was in the log and not applied: no client got an acknowledgement for it.
+        // Start as a replica, so that crash recovery discards the transactions that are in the binlog but not
+        // committed. No client got an acknowledgement for them.
         self.launch(&["--init-rpl-role=SLAVE", "--rpl-semi-sync-slave-enabled=1"]).await?;
         self.leave().await?;
         let until = Instant::now() + JOINED_WITHIN;
@@ -416,8 +417,8 @@ impl Engine for MariaDb {
     }
 
     async fn promote(&self) -> io::Result<()> {
-        // No client has ever reached a new database, and the platform's own statements there wait for no
-        // replica.
+        // Distinguish a new database, which no client has reached yet. There, the platform's own statements
+        // need not wait for a replica.
         let may_have_clients =
             self.replica().await?.is_some() || self.asked().is_some() || replay::staging(&self.site).exists();
         self.leave().await?;
@@ -473,8 +474,8 @@ impl Engine for MariaDb {
     }
 
     /// Whether a replica is ready to acknowledge commits. A replica may follow for a moment before it starts
-    /// acknowledging. It never acknowledges what it received in that time, so those clients may have to be
-    /// disconnected: see [`sessions`].
+    /// acknowledging. It never acknowledges the commits that it received in that time, so the clients that
+    /// wait for them may have to be disconnected: see [`sessions`].
     async fn is_ready_for_commits(&self) -> io::Result<bool> {
         let confirmers = self.here.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'").await?;
         Ok(self.asked() == Some(Asked::Nobody) || column(&confirmers, "Value") != "0")

@@ -87,27 +87,30 @@ fn is_same_role(a: &Role, b: &Role) -> bool {
 struct Member {
     place: MemberHome,
     note: Option<Note>,
-    /// `None` until the followers are first tracked.
+    /// Tracks which replicas follow this primary and must acknowledge its commits. `None` until first use.
     followers: Option<Followers>,
-    /// Progress with users and databases: what was applied, why the rest was not, and when to retry.
+    /// The generation of the spec whose users and databases were last applied completely. The next two fields
+    /// say why a later attempt failed, and when to retry.
     settled: u64,
     warning: Option<String>,
     settle_at: Instant,
     /// The member's role in the last iteration of its loop.
     role: Role,
-    /// When the unverified member joined the choice of a primary.
+    /// When this member, whose log may lack acknowledged commits, halted so that the members' log positions
+    /// can be compared to choose a primary.
     compared_since: Option<Instant>,
     outage: Option<Outage>,
     sequence: Sequence,
-    /// Whether the other members have been queried for this member's sequence number.
+    /// Whether the other members have been queried for this member's highest sequence number, which shows
+    /// whether its data was replaced by an older copy.
     has_recalled: bool,
     /// The member's data is older than what it had acknowledged.
     is_stale: bool,
-    /// The engine has been seen at the end of its log since it started.
+    /// Whether the engine has been seen to have replayed all of its local log since it started.
     has_read_log: bool,
     monitor: Monitor,
     pace: Pace,
-    /// See [`MemberHealth::is_outdated`].
+    /// Whether the engine needs a restart as a replica, usually for an updated package. See [`MemberHealth::is_outdated`].
     is_outdated: bool,
     /// Whether the node has the requested revision of the member's root file system, while the engine still
     /// runs on another revision.
@@ -131,7 +134,7 @@ struct Member {
     /// The member has reported that it is starting, so no earlier failure stays visible during a long
     /// restore.
     has_announced_restore: bool,
-    /// A start of the engine may have been interrupted before its process was recorded.
+    /// Whether an untracked engine process may be running, because a start was interrupted before its pid was recorded.
     may_have_strays: bool,
     begun: Instant,
     site: Option<Site>,
@@ -416,7 +419,7 @@ impl Member {
             programs,
             period,
         };
-        // The backup tasks hold references to the former engine.
+        // Drop the backup tasks and the watchdog, because they hold references to the former engine.
         (self.site, self.keeper, self.standby, self.watchdog) = (Some(site.clone()), None, None, None);
         self.engine = Some(engine_of(order.engine, site));
         Ok(())
@@ -452,7 +455,7 @@ impl Member {
         }
         let seen = seen?;
         if seen.is_replica {
-            // Record this first: from its promotion on, the member may have data that no other has.
+            // Persist `was_primary` before the promotion, because from then on the member may have data that no other member has.
             self.keep(|note| note.was_primary = true)?;
             engine.promote().await?;
             self.followers(engine).begin_anew();
@@ -482,7 +485,7 @@ impl Member {
         Timestamp(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Transfers diverged transactions to the backup holders, whatever the member does meanwhile.
+    /// Uploads this member's saved diverged transactions to the backup servers, in the background and regardless of its role.
     fn bring_aside(&mut self, order: &EnsureMember) {
         let dir = self.place.aside();
         if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {

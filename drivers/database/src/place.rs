@@ -30,7 +30,8 @@ pub(crate) struct Note {
     pub(crate) was_primary: bool,
     /// `pg_rewind` has started, and its changes are not synced. If it is interrupted, the data is inconsistent.
     pub(crate) is_rewinding: bool,
-    /// See [`scp_model::database::MemberHealth::is_unverified`].
+    /// Whether the member started from the files of a running engine, so that its log may lack acknowledged
+    /// commits. See [`scp_model::database::MemberHealth::is_unverified`].
     pub(crate) is_unverified: bool,
     pub(crate) timeline: u64,
     /// The requested restart count when the engine last started.
@@ -43,7 +44,7 @@ pub(crate) struct Note {
     /// Out-of-memory kills in all of the member's sandboxes. The next field counts those in the last one.
     pub(crate) oom_kills: u64,
     pub(crate) oom_kills_in_sandbox: u64,
-    /// The start of the backup period that the member's data belongs to.
+    /// Start time of the backup period that the member's data belongs to. A major upgrade or a restore starts a new period.
     pub(crate) period_since: Timestamp,
     /// A version conversion that has changed the member's data, but that the replicated state has not
     /// committed.
@@ -64,7 +65,7 @@ impl Note {
         serde_json::from_slice(&fs::read(dir.join("note")).ok()?).ok()
     }
 
-    /// Creates the note of a new member, with user ids that no member below `data` has.
+    /// Creates a new member's persistent record, with a range of user ids that no member below the directory `data` has.
     pub(crate) fn create(dir: &Path, data: &Path) -> io::Result<Self> {
         static TURN: Mutex<()> = Mutex::new(());
         let _turn = lock(&TURN);
@@ -119,8 +120,8 @@ impl MemberHome {
         Lease::of(&self.paths.run, self.database)
     }
 
-    /// Whether it is this server's turn to restart members after an engine update. Servers take turns of one
-    /// minute, and start only in the first half, so that they finish before the next turn.
+    /// Whether this server may restart members now, after an engine update. Servers have rotating time slots
+    /// of one minute, and start restarts only in the first half, so that they finish before the next slot.
     pub(crate) fn is_turn_to_restart(&self) -> bool {
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let nodes = self.vaults.nodes.borrow();

@@ -50,7 +50,8 @@ const OWNERS: &str = "scp_owners";
 const QUICK_START: Duration = Duration::from_secs(5);
 /// Poll slowly, because each attempt to connect costs a process and a line in the log.
 const SLOW_START_POLL: Duration = Duration::from_millis(200);
-/// Number of polls for which a replica may lack log, as it briefly does while it connects to its primary.
+/// Number of polls for which a starting replica may be waiting for missing WAL, as it briefly does while it
+/// connects to its primary.
 const LACKING_LOOKS: u32 = 200;
 
 /// Returns the program directory of a major version. Debian's packages have a separate one for each.
@@ -65,9 +66,10 @@ pub(crate) fn extensions_dir(root: &scp_sandbox::Root, version: &str) -> PathBuf
 pub(crate) struct Postgres {
     site: Site,
     client: Mutex<Option<Client>>,
-    /// Snapshot of the transactions that had ended at the last WAL switch.
+    /// The result of `pg_current_snapshot()` at the last WAL switch. While it is unchanged, no transaction
+    /// has ended and no new switch is needed.
     saved: Mutex<String>,
-    /// Set when the bound on replication slots is stored in the data directory.
+    /// Set once the limit on the WAL that replication slots retain has been stored in the data directory.
     slots_bounded: OnceCell<()>,
     advice: watch::Sender<Option<String>>,
 }
@@ -153,8 +155,8 @@ impl Postgres {
             String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
                 .into_owned();
         let is_cause = |line: &&str| ["FATAL:", "PANIC:"].iter().any(|word| line.contains(word));
-        // Skip these lines, because every connection attempt during startup or shutdown is also logged as
-        // fatal.
+        // Skip the "the database system is …" lines: they are logged as fatal, but only report connection
+        // attempts during startup or shutdown.
         let causes = log.lines().filter(|line| !line.contains("the database system is"));
         let last = causes.rev().find(is_cause).or_else(|| log.lines().last());
         io::Error::other(last.unwrap_or("PostgreSQL ended at once").to_owned())
@@ -272,7 +274,8 @@ impl Engine for Postgres {
                 && !self.needs_removed_log()
             {
                 let lacks_log = self.lacks_log();
-                // A halted standby receives no more log. Refused connections only hide the message for a moment.
+                // Never reset the count for a halted standby, which receives no more WAL. If its message
+                // about missing WAL is not found, lines about refused connections have only displaced it.
                 let is_halted = mode == Mode::Replica { follows: false };
                 lacking = if lacks_log || is_halted { lacking + u32::from(lacks_log) } else { 0 };
                 let is_slow = !lacks_log && began.elapsed() > QUICK_START;
@@ -331,7 +334,8 @@ impl Engine for Postgres {
     }
 
     fn lacks_log(&self) -> bool {
-        // PostgreSQL logs that it waits only if its attempt to stream has failed within `wal_retrieve_retry_interval`.
+        // Check for removed WAL too, because PostgreSQL logs the "waiting" message only if its attempt to
+        // stream has failed within `wal_retrieve_retry_interval`.
         self.has_just_logged("waiting for WAL to become available") || self.needs_removed_log()
     }
 

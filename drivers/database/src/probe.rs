@@ -76,7 +76,8 @@ impl Probe {
     }
 
     async fn write(&self, engine: &dyn Engine) -> io::Result<()> {
-        // The engines' client libraries connect to a path, and cannot send the proxy's request line first.
+        // Offer the proxy connection at a Unix socket, because the engines' client libraries can only connect
+        // to a path, and cannot send the proxy's request line first.
         let socket = running(&self.run, self.database).join("probe.sock");
         let _ = fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket)?;

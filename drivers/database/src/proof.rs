@@ -1,5 +1,5 @@
-//! The rules by which a member proves that its data is current. They do no I/O, so that the simulator runs them too.
-//! `member::sequence` describes the protocol, and reads and writes the numbers.
+//! The rules by which a member verifies, by a sequence number, that its disk has not reverted to older data. They do no I/O, so
+//! that the simulator runs them too. `member::sequence` describes the protocol, and reads and writes the numbers.
 
 use std::{io, time::Duration};
 
@@ -11,9 +11,10 @@ use scp_model::{
 use tokio::time::Instant;
 
 const RAISE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between reports to the state. It is long, as each is a Raft entry and stays in the audit log.
+/// Interval at which a member reports its sequence number to the replicated state. It is long, as each report
+/// is a Raft entry and stays in the audit log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// After this time, a response from one other member suffices.
+/// How long a member waits for all other live members to return its last sequence number. After that, one response suffices.
 const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// What one `scpd` process knows about a member's sequence number.
@@ -23,8 +24,8 @@ pub struct Proof {
     durable: u64,
     /// When the sequence number was last raised, and the member's log position then.
     raised: Option<(Instant, Position)>,
-    /// The sequence number reported to the state, and when it will be replaced. `None` means at the next
-    /// raise.
+    /// The sequence number reported to the replicated state, and when the next report is due. `None` means as
+    /// soon as the number is raised.
     reported: (u64, Option<Instant>),
 }
 
@@ -37,8 +38,8 @@ impl Proof {
         self.reported.0
     }
 
-    /// Processes the numbers that the other members have stored; `None` means that a member did not respond.
-    /// Returns whether the responses suffice. If they do not, the caller queries again.
+    /// Processes the sequence numbers that the other members have stored for this member; `None` means that a member
+    /// did not respond. Returns whether enough members have responded. If not, the caller queries again.
     pub fn recall(
         &mut self,
         answers: &[(NodeId, Option<u64>)],
@@ -65,7 +66,8 @@ impl Proof {
         self.record(in_state);
         let is_stale = on_disk < self.durable && !scp_mutant::on("older-member-trusted");
         if is_stale {
-            // Report the highest number, so that the member stays stale after a restart, whoever responds.
+            // Report the highest known number to the replicated state, so that the data is still recognised
+            // as stale after a restart, even if the members that know the number do not respond.
             self.reported.0 = self.durable;
         }
         is_stale

@@ -49,7 +49,7 @@ use crate::{
 
 /// Poll interval while a listener lacks its sandbox or router, and after a failed renewal of a lease.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Interval at which listeners are checked without `scpd`. They are also checked whenever `scpd` sends
+/// Interval of the proxy's periodic check of its listeners. They are also checked whenever `scpd` sends
 /// endpoints or has created a sandbox.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 200;
@@ -145,7 +145,8 @@ impl Proxy {
         }
     }
 
-    /// Renews the leases of primaries on this node while the city does not.
+    /// Renews the leases of this node's primaries by querying their replicas, whenever `scpd` does not renew
+    /// them, as when it is down or has no quorum.
     async fn keep_leases(self: Arc<Self>) {
         let mut renewing: BTreeMap<ResourceId, JoinHandle<()>> = BTreeMap::new();
         let mut known = self.known.subscribe();
@@ -159,7 +160,8 @@ impl Proxy {
         }
     }
 
-    /// Renews a local primary's lease. Each database has its own task, so slow witnesses delay no other lease.
+    /// Keeps renewing a local primary's lease through its witnesses, the replicas that confirm that they
+    /// still follow it. Each database has its own task, so slow replicas delay no other lease.
     async fn renew_lease(self: Arc<Self>, id: ResourceId) {
         let lease = Lease::of(&self.way.run, id);
         loop {

@@ -122,8 +122,8 @@ async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<
     })
 }
 
-/// Keeps a client from getting an acknowledgement for a commit whose wait for a replica was cut short. Each
-/// engine's guard ignores members of the other engine.
+/// Wraps an engine connection, so that the client gets no acknowledgement for a commit whose wait for a
+/// replica was cut short. PostgreSQL and MariaDB each have a guard, which does nothing for the other engine.
 async fn guard(dir: &Path, local_port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     mariadb::ack_guard::guard(dir, postgres::ack_guard::guard(dir, local_port, engine)?).await
 }

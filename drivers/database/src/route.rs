@@ -34,11 +34,11 @@ use crate::{
 /// How long a client waits for a member. A failover takes less, and clients time out by themselves after
 /// longer waits.
 const WAITS_FOR: Duration = Duration::from_secs(10);
-/// How long a client waits during a planned switchover, which must fail no client. The scheduler gives a busy
-/// primary 20 s for it, and a login may take 30 s in all.
+/// How long a client waits during a planned switchover, in which no connection should fail. It is longer than the 20 s
+/// that the scheduler gives a busy primary to hand over, and shorter than the 30 s that a login may take.
 const SWITCHOVER_WAIT: Duration = Duration::from_secs(25);
 const TRY_EVERY: Duration = Duration::from_millis(20);
-/// Timeout of the first attempt. Each attempt that times out gives the next ones a second more.
+/// Timeout of the first attempt to connect to a member. It grows by a second after each attempt that times out.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum number of clients of one database that have not logged in yet, equal to what the largest database
 /// serves. More would starve other databases.
@@ -68,8 +68,9 @@ impl Clients {
         lock(&self.0)
     }
 
-    /// Records the switchovers in endpoints that are being replaced. Endpoints omit a switchover once its new
-    /// primary is chosen, although that member must still be promoted and wait for a replica.
+    /// Records which databases were in a switchover according to the `replaced` endpoints, so that their
+    /// clients keep waiting. New endpoints omit a switchover once its new primary is chosen, although that
+    /// member must still be promoted and wait for a replica.
     pub(crate) fn note_switchovers(&self, replaced: &Endpoints) {
         let switching = replaced.databases.iter().filter(|(_, it)| it.handing_over.is_some());
         self.lock().switched_at.extend(switching.map(|(id, _)| (*id, Instant::now())));
@@ -84,7 +85,8 @@ impl Clients {
     }
 }
 
-/// The id by which a client cancels its statements, from a second connection. The engine's id changes when the session moves.
+/// A stable session id that the proxy gives to a client, which uses it to cancel statements from a second
+/// connection. The engine's own id changes when the session moves to another member.
 pub(crate) struct Alias {
     clients: Clients,
     key: (ResourceId, u64),
@@ -96,12 +98,12 @@ impl Alias {
         self.clients.lock().aliases.insert(self.key, id);
     }
 
-    /// Whether a cancel request has passed since the last call.
+    /// Whether a cancel request for this session has been forwarded since the last call.
     pub(crate) fn take_cancel(&self) -> bool {
         self.is_cancelled.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the engine's session id for another alias of the same database.
+    /// Translates the client-visible `id` of another session of this database to the engine's session id.
     pub(crate) fn resolve(&self, id: u64) -> u64 {
         self.clients.resolve(self.key.0, id)
     }
@@ -178,7 +180,7 @@ impl Route {
         Alias { clients: self.clients.clone(), key, is_cancelled }
     }
 
-    /// Notes a cancel request at the session of an [`Alias`], and returns the engine's id for it.
+    /// Records a cancel request for the session whose [`Alias`] is `id`, and returns the engine's id of that session.
     pub(crate) fn cancel(&self, id: u64) -> u64 {
         if let Some(is_cancelled) = self.clients.lock().cancelled.get(&(self.database, id)) {
             is_cancelled.store(true, Ordering::Relaxed);
@@ -228,21 +230,22 @@ impl Route {
     pub(crate) async fn find_in_time(&self) -> io::Result<(Leads, Box<dyn Stream>)> {
         let patience = async {
             let longest = sleep(SWITCHOVER_WAIT);
-            // The primary can stop accepting clients before this proxy has learned of the switchover.
+            // Wait to see whether a switchover is announced, because the primary can stop accepting clients
+            // before this proxy learns of it.
             let _ = timeout(WAITS_FOR, self.wait_while(|it| it.handing_over.is_none())).await;
             match self.read(|it| it.handing_over.is_some()) {
                 Some(true) => longest.await,
                 Some(false) if self.clients.has_just_switched(self.database) => longest.await,
                 Some(false) => {}
-                // A new proxy has no endpoints yet.
+                // Wait longer, because a proxy that has just started has not received its endpoints yet.
                 None => sleep(WAITS_FOR).await,
             }
         };
         tokio::select! {
             found = self.find() => Ok(found),
             () = patience => Err(io::Error::other("there is no primary")),
-            // Stop waiting when the member no longer follows: MariaDB 11 cannot stop a replica that waits for
-            // its primary's greeting, so its promotion would be delayed as long.
+            // Abandon a replication connection once the local member should stop following a primary. MariaDB 11 cannot
+            // stop a replica that waits for its primary's greeting, so waiting on would delay its promotion.
             () = self.wait_while(|it| it.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
                 Err(io::Error::other("the member is no longer a replica"))
             }

@@ -17,7 +17,7 @@ use crate::{
 /// First argument that makes the executable stop the engines.
 pub(crate) const COMMAND: &str = "database-stop";
 
-/// Stops all engines. No member may be running, because it would start its engine again.
+/// Stops all engines. The driver must not be managing any member, or it would start that member's engine again.
 pub(crate) async fn stop_engines(run: &Path) -> io::Result<()> {
     let members: Vec<_> = fs::read_dir(run).into_iter().flatten().flatten().map(|it| it.path()).collect();
     join_all(members.iter().map(|dir| stop_engine(dir)).collect::<Vec<_>>()).await.into_iter().collect()
@@ -30,8 +30,8 @@ async fn stop_engine(dir: &Path) -> io::Result<()> {
     }
     let Some(pid) = process::find(&vitals.pid) else { return Ok(()) };
     let is_mariadb = fs::read_to_string(dir.join("door"))?.starts_with(&format!("{} ", mariadb::PORT));
-    // Either signal closes a session whose commit waits for a replica, without responding. PostgreSQL gets
-    // SIGINT, because after SIGTERM it would wait for its clients.
+    // With either signal, a session whose commit waits for a replica is closed without an acknowledgement.
+    // PostgreSQL gets SIGINT, because after SIGTERM it would wait for its clients.
     let _ = kill_process(pid, if is_mariadb { Signal::TERM } else { Signal::INT });
     let mut ended = None;
     // Wait several times, because PostgreSQL looks stalled while it waits ten seconds for a replica whose

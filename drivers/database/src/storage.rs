@@ -155,7 +155,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         scp_host::file::make_private_dir(at)?;
     }
     if rustix::fs::statvfs(at)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
-        // The disk was mounted by release 0.2.
+        // Remount with `nosymfollow`, which a disk that release 0.2 mounted lacks.
         tool("mount", &["-o", &format!("remount,bind,{MOUNT_OPTIONS}"), text(at)?]).await?;
     }
     let growing = image.with_extension("growing");

@@ -1,4 +1,4 @@
-//! Finds the programs of a major version of an engine: in the city's root of that version, or in the node's own packages.
+//! Finds the programs of a major version of an engine: in the city's root file system for that version, or in the node's own packages.
 
 use std::{
     collections::BTreeMap,
@@ -67,7 +67,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Finds a version's locations. `links` is the directory of symlinks to the node's unpacked roots.
+    /// Finds a version's locations. `links` is the directory of symlinks to the root file systems that this node has unpacked.
     pub(crate) fn find(links: &Path, engine: Engine, version: &str) -> Self {
         let recipe = engine.recipe(version);
         let is_installed = |recipe: &Recipe| {
@@ -82,7 +82,7 @@ impl Sources {
         }
     }
 
-    /// The newest revision of the city's root on this node, usable or not.
+    /// The newest revision of this version's root file system on this node, usable or not.
     pub(crate) fn newest(&self) -> Option<&Root> {
         self.refused.as_ref().or(self.city.as_ref())
     }
@@ -101,8 +101,8 @@ impl Sources {
     }
 }
 
-/// Whether the city's root lacks a needed extension, which an administrator may have installed on the
-/// servers.
+/// Whether the city's root file system lacks a needed extension that the node's own packages have, as when an
+/// administrator has installed it.
 fn lacks_extension(root: &Root, own: &Root, order: &EnsureMember, version: &str) -> bool {
     let has =
         |root: &Root, name| postgres::extensions_dir(root, version).join(format!("{name}.control")).exists();

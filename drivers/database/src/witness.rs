@@ -22,7 +22,7 @@ use crate::reach::Way;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The other members of a database.
+/// The other members of a database, which act as witnesses: they store this member's sequence number.
 #[derive(Clone)]
 pub(crate) struct Witnesses {
     pub(crate) way: Way,
@@ -57,8 +57,8 @@ impl Witnesses {
     }
 }
 
-/// Records a member's sequence number on the witness. `database` is the witness's directory for the database;
-/// if it does not exist, nothing is stored.
+/// Stores another member's sequence number on this node. `database` is this node's directory for the
+/// database; if it does not exist, nothing is stored.
 pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io::Result<u64> {
     tokio::task::spawn_blocking(move || store(&database, member, number)).await?
 }

@@ -135,7 +135,8 @@ impl Rig {
         });
     }
 
-    /// Hands over to the same engine until `query`, which gives `CONNECTION/USER/DATABASE`, shows another connection.
+    /// Repeats a switchover to the same engine until the session has moved: `query` returns
+    /// `CONNECTION/USER/DATABASE`, and must show another connection.
     async fn identity_after_switchover(&mut self, client: &str, query: &str) -> String {
         let mut client = tokio::process::Command::from(self.command(client));
         let mut client =

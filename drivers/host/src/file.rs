@@ -110,8 +110,8 @@ pub fn replace_public(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, Readers::Everybody, |file| file.write_all(content))
 }
 
-/// Replaces a file with what `write` writes. The temporary file has the extension `new`, and becomes the file: the inode
-/// that `write` sees stays.
+/// Atomically replaces a file with what `write` writes. `write` gets a temporary file with the extension
+/// `new`, which is then renamed, so the final file has the same inode.
 pub fn replace_with(
     path: &Path,
     readers: Readers,

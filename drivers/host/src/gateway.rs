@@ -69,7 +69,8 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     {
         return Ok(known.papers.clone());
     }
-    // Read the member list after the identity, because it is written before an identity that needs it.
+    // Read the member list after the identity. They are written in the opposite order, so the list is never
+    // too old for the identity.
     let read = IdentityDirectory::open(path).and_then(|it| Ok((it.load()?, it.load_members()?)));
     let (identity, members) = read.map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| io::Error::other("this server is of no city"))?;
@@ -77,7 +78,7 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     Ok(loaded.insert(Loaded { directory, at: Instant::now(), papers }).papers.clone())
 }
 
-/// Returns when a node that is connected now is no longer a member.
+/// Waits until the connected peer `node` is removed from the city.
 pub async fn excluded(identity: &Path, node: NodeId) {
     let changed_at = || identity.metadata().and_then(|it| it.modified()).ok();
     let (mut seen_at, mut before) = (changed_at(), load_identity(identity).ok());

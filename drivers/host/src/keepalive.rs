@@ -41,7 +41,8 @@ impl Socket {
         Ok(Self(rustix::io::fcntl_dupfd_cloexec(stream, 0)?))
     }
 
-    /// `stream` is the TCP stream, or TLS on top of it.
+    /// Wraps `stream`, so that it is shut down when its peer stops responding. `stream` is this socket's TCP
+    /// stream, or TLS on top of it.
     pub fn monitor<S>(self, stream: S) -> Monitored<S> {
         let mut checks = interval(PROBE_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -85,7 +86,7 @@ impl<S> Monitored<S> {
     fn check<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         while polled.is_pending() && self.checks.poll_tick(context).is_ready() {
             if self.socket.is_peer_silent(SILENCE_MS_MAX) {
-                // Also wakes a task that waits for the other direction.
+                // Shutting down both directions also wakes a task that is blocked on the stream's other half.
                 shutdown(&self.socket.0, Shutdown::Both)?;
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }

@@ -77,15 +77,16 @@ type AppliedKeys = Box<dyn Fn() -> Arc<CityKeys> + Send + Sync>;
 #[derive(Default)]
 struct Contents {
     projects: BTreeMap<ProjectId, ProjectKeyBytes>,
-    /// The secret of each rotation.
+    /// The secret of each key rotation, by the rotation's number.
     secrets: BTreeMap<u64, ProjectKeyBytes>,
-    /// The keys that the two maps were unwrapped from.
+    /// The wrapped keys from which `projects` and `secrets` were unwrapped.
     source: Arc<CityKeys>,
     applied: Option<AppliedKeys>,
 }
 
 impl Contents {
-    /// The newest rotations that this node knows. The applied state is behind only during a replay of the log.
+    /// Returns the wrapped keys with the newest key rotation: those of the applied state, or `source`. The
+    /// applied state is the older one only while the Raft log is replayed.
     fn keys(&self) -> Arc<CityKeys> {
         let applied = self.applied.as_ref().map(|read| read());
         applied.filter(|it| it.rotation() > self.source.rotation()).unwrap_or_else(|| self.source.clone())
@@ -132,8 +133,9 @@ impl Keyring {
         self.contents.send_modify(|it| (it.source, it.projects, it.secrets) = (source, projects, secrets));
     }
 
-    /// Makes each derivation consult the node's applied state. The keyring is filled a little after a rotation
-    /// is applied, and would meanwhile give a new object an old key, which nobody derives again.
+    /// Makes each key derivation look up the key rotation in the node's applied state. The keyring is filled
+    /// a little after a rotation is applied. Without this lookup, an object created meanwhile would get a key
+    /// of the old rotation, and later derivations would return a different key.
     pub fn follow(&self, applied: impl Fn() -> Arc<CityKeys> + Send + Sync + 'static) {
         let applied: AppliedKeys = Box::new(applied);
         self.contents.send_modify(|it| it.applied = Some(applied));
@@ -254,7 +256,8 @@ impl Keyring {
         Ok(LessSafeKey::new(key.expect("the key has 32 bytes")))
     }
 
-    /// Derives a key that never changes. The state's `objects_with_derived_keys` must list its object.
+    /// Derives an object's key, which later key rotations do not change. The state's
+    /// `objects_with_derived_keys` must list the object.
     fn derive(&self, name: KeyName, label: &str, salt: &[u8]) -> Result<Zeroizing<[u8; 64]>, Locked> {
         self.derive_in(self.keys().rotation_of(name.resource), name, label, salt)
     }

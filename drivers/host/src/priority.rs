@@ -35,8 +35,8 @@ struct Class {
 }
 
 const PLATFORM: Class = Class { nice: -10, io_level: 0, oom_score_adj: -900 };
-/// Priority class of tenants. The positive OOM score ranks sandboxes before the platform even where `scpd`
-/// may not lower its own.
+/// Priority class of tenants. The positive OOM score makes the kernel kill sandboxes before the platform,
+/// even where `scpd` may not lower its own score.
 const TENANT: Class = Class { nice: 0, io_level: 4, oom_score_adj: 100 };
 const BACKGROUND: Class = Class { nice: 10, io_level: 7, oom_score_adj: 500 };
 

@@ -39,7 +39,8 @@ fn began(pid: u32) -> Option<u64> {
     // The name in parentheses may contain spaces, so fields are counted from after it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let (state, threads, started) = (fields.first()?, fields.get(17)?, fields.get(19)?);
-    // The main thread becomes a zombie while other threads still hold the process's files and locks.
+    // Check the thread count too, because the main thread can be a zombie while other threads still hold the
+    // process's files and locks.
     let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
     started.parse().ok().filter(|_| !has_ended)
 }
@@ -60,7 +61,7 @@ pub(crate) const HELD_FD: i32 = 3;
 /// Like [`start`], and the process inherits the descriptor `held`.
 pub fn start_holding(command: &Command, file: &Path, log: &Path, held: Option<OwnedFd>) -> io::Result<()> {
     let log = fs::File::options().create(true).append(true).mode(0o600).open(log)?;
-    // Pass the descriptor as the shell's standard output, from where the shell moves it.
+    // Pass `held` as the shell's standard output. A redirection in the shell then moves it to `HELD_FD`.
     let (output, moved) = match held {
         Some(held) => (held, format!("{HELD_FD}>&1 1>&2")),
         None => (log.try_clone()?.into(), String::new()),
@@ -86,7 +87,8 @@ pub fn bound_logs(run: &Path) -> io::Result<()> {
 
 fn bound_logs_within(dir: &Path, depth: u32) -> io::Result<()> {
     let mut result = Ok(());
-    // Directories come and go with their volumes and databases. Symbolic links are not followed.
+    // Ignore read errors, because a directory can be removed with its volume or database at any time.
+    // Symbolic links are not followed.
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
         let is_log = path.extension().is_some_and(|it| it == "log") && path.with_extension("pid").exists();

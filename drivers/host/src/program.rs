@@ -18,7 +18,7 @@ const DISK_WAITS_MAX: u32 = 12;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum I/O or processor time that [`while_working`] counts as progress.
 const WORK_MIN: Work = Work { bytes: 16 << 10, ticks: 300 };
-/// [`while_computing`] counts processes as idle if they use less than one core divided by this.
+/// [`while_computing`] counts processes as idle if they use less than 1/`IDLE_DIVISOR` of a core.
 const IDLE_DIVISOR: u32 = 1000;
 
 #[derive(Debug, Clone, Copy)]
@@ -30,8 +30,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The limit for any program that does its work itself. One that waits for a server needs a check of that
-    /// server.
+    /// The limit for a program that does its own I/O or computation. A client that waits for a server looks
+    /// stalled, so the server's progress must be checked instead.
     pub const PROGRESS: Self = Self::Stall(Duration::from_secs(300));
 
     fn period(self) -> Duration {
@@ -148,7 +148,7 @@ pub mod blocking {
     /// programs that this process starts meanwhile, so a daemon must not use it. Returns the result of `work`,
     /// and the reason if programs were killed.
     pub fn with_limit<T>(limit: Limit, work: impl FnOnce() -> T) -> (T, Option<io::Error>) {
-        // A process can inherit children from its shell, as with `2> >(tee log)`.
+        // Exclude the children that already exist. A process can inherit some from its shell, as with `2> >(tee log)`.
         let earlier = Process::family(&Children::Except(Vec::new())).iter().map(|it| it.pid).collect();
         let mut watch = Watch::new(Children::Except(earlier), limit);
         std::thread::scope(|scope| {
@@ -181,7 +181,7 @@ fn text(command: &std::process::Command, result: io::Result<Output>) -> io::Resu
     Err(io::Error::other(format!("{program} failed ({}): {message}", output.status)))
 }
 
-/// What a process and the children that it has reaped have done so far.
+/// The I/O and CPU time of a process so far, including those of the children that it has reaped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Work {
     /// `rchar` and `wchar` in proc(5).
@@ -253,7 +253,8 @@ impl Children {
 struct Watch {
     children: Children,
     limit: Limit,
-    /// The work of each process at the end of the last period. Most programs end within the first, and are never examined.
+    /// The I/O and CPU counters of each process at the end of the last check period. Most programs end within
+    /// the first period, and are never examined.
     before: Vec<Work>,
     disk_waits: u32,
 }
@@ -313,7 +314,7 @@ mod tests {
         let error = output(stalled.current_dir(&dir), Limit::Stall(PERIOD)).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(error.to_string().starts_with("flock made no progress"), "{error}");
-        // The lock is free only when `sleep` has ended too.
+        // Check that the descendant `sleep` was killed too: otherwise it would still hold the lock.
         blocking::run(shell("flock --timeout 60 lock true").current_dir(&dir)).unwrap();
     }
 

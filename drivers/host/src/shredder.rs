@@ -31,16 +31,18 @@ use rustix::{
 
 use crate::file::{found, ignore_missing, make_private_dir};
 
-/// Bytes between two syncs. Other syncs on the disk, such as the Raft log's, can wait for that much.
+/// Number of bytes overwritten between two syncs. Other syncs on the disk, such as the Raft log's, may have
+/// to wait until that much is written.
 const STEP_BYTES: u64 = 4 << 20;
-/// Time for an `open` or `link` to finish that resolved a file's last name just before its removal.
+/// Delay before an unused file is overwritten. It lets an `open` or `link` finish that resolved the file's
+/// last name just before that name was removed.
 const SETTLE: Duration = Duration::from_millis(500);
-/// With less free space than this, a writer waits for a sweep.
+/// With less free space than this, a writer first waits for a sweep, which overwrites and frees the removed files.
 const RESERVE_BYTES: u64 = 512 << 20;
 /// From `asm-generic/fcntl.h`.
 const F_SETSIG: libc::c_int = 10;
 
-/// Keeps a path on the same file between tracking and unlinking it.
+/// Held from tracking a path until unlinking it, so that no other thread puts a different file at that path in between.
 static NAMES: Mutex<()> = Mutex::new(());
 
 /// A directory of files that are overwritten after their last use. All methods block, except the `async` one.
@@ -48,7 +50,8 @@ static NAMES: Mutex<()> = Mutex::new(());
 pub struct Shredder(pub PathBuf);
 
 impl Shredder {
-    /// Has a file of the same file system overwritten once it is removed and closed. Does nothing if it is missing.
+    /// Registers a file to be overwritten once it is removed and closed. It must be on the shredder's file
+    /// system. Does nothing if it is missing.
     pub fn track(&self, path: &Path) -> io::Result<()> {
         let Some(file) = found(path.symlink_metadata())?.filter(fs::Metadata::is_file) else { return Ok(()) };
         let link = || {
@@ -68,14 +71,14 @@ impl Shredder {
         }
     }
 
-    /// Tracks and removes a file, if it exists.
+    /// Removes a file, if it exists, and registers it to be overwritten.
     pub fn remove(&self, path: &Path) -> io::Result<()> {
         let _names = crate::lock(&NAMES);
         self.track(path)?;
         ignore_missing(fs::remove_file(path))
     }
 
-    /// Renames a file, and tracks the one that it replaces.
+    /// Renames a file, and registers the file that it replaces to be overwritten.
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let _names = crate::lock(&NAMES);
         self.track(to)?;
@@ -92,7 +95,7 @@ impl Shredder {
     pub fn create_dir(&self, name: &str) -> io::Result<(PathBuf, File)> {
         let path = self.0.join(name);
         make_private_dir(&self.0)?;
-        // A sweep can remove the directory until it is locked.
+        // Retry, because a concurrent sweep can remove the new directory before it is locked.
         loop {
             let Some(lock) = found(make_private_dir(&path).and_then(|()| File::open(&path)))? else {
                 self.0.metadata()?;
@@ -155,8 +158,8 @@ fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// Names a link after its inode again, which changes when the directory is copied to another disk. Otherwise the file
-/// could be tracked twice, and each link would keep the other in use.
+/// Renames a tracking link to its file's current inode number, which changes when the directory is copied to another
+/// disk. Otherwise the file could get a second tracking link, and each link would make the file look in use.
 fn renumber(path: &Path) -> io::Result<()> {
     let file = path.symlink_metadata()?;
     let proper = path.with_file_name(file.ino().to_string());
@@ -175,7 +178,7 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
     if !seen.is_dir() && seen.nlink() > 1 {
         return Ok(None);
     }
-    // A sandbox that owns a temporary directory could have put a symlink or a pipe there.
+    // Follow no symlink and do not block on a pipe, because a sandbox could have put either in its temporary directory.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).write(!seen.is_dir()).custom_flags(flags).open(path)?;
     let exclusive = match seen.is_dir() {
@@ -191,9 +194,10 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Takes and returns a write lease, which the kernel grants only if nobody else has the file open or mapped.
+/// Takes a write lease and releases it again. The kernel grants one only if nobody else has the file open or mapped.
 fn try_lease(file: &File) -> io::Result<()> {
-    // A concurrent `open` signals the lease's holder. SIGIO would end the process, whereas SIGURG is ignored.
+    // Select SIGURG as the signal that the lease's holder gets at a concurrent `open`. It is ignored, whereas
+    // the default SIGIO would end the process.
     for (command, argument) in
         [(F_SETSIG, libc::SIGURG), (libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETLEASE, libc::F_UNLCK)]
     {
@@ -276,7 +280,7 @@ mod tests {
         fs::hard_link(&image, &clone).unwrap();
         let (shredder, blocks) = (Shredder(own), pin(&image));
         shredder.remove(&image).unwrap();
-        // A link from before the directory was copied.
+        // Simulate a tracking link that is named after an old inode number, as after the directory was copied to another disk.
         fs::hard_link(&clone, shredder.0.join("0")).unwrap();
         shredder.sweep().unwrap();
         let reader = File::open(&clone).unwrap();

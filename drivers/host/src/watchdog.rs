@@ -20,10 +20,11 @@ use crate::{patience, process};
 
 /// How long a probe may take, and the time from one probe to the next.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time to the next probe of a volume's or share's process that has answered. A server has hundreds of them.
+/// The probe interval for a volume's or share's process that has answered its last probe. It is longer,
+/// because a server has hundreds of them.
 pub const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// Number of consecutive failed probes after which an idle process counts as hung. That leaves more than half
-/// of 15 s to replace the process.
+/// Number of consecutive failed probes after which an idle process counts as hung. For a recovery within 15
+/// s, that leaves more than half of the time to replace the process.
 pub const IDLE_PROBES_MAX: u32 = 5;
 /// Number of consecutive failed probes after which a busy process counts as being in an endless loop.
 const BUSY_PROBES_MAX: u32 = 120;

@@ -19,7 +19,7 @@ fn only_the_stalled_programs_of_the_work_are_killed() {
     assert_eq!(succeeded, [false, false]);
     assert!(killed.unwrap().to_string().contains(" made no progress"));
 
-    // Work without a program has no limit.
+    // The limit does not apply to work that starts no program.
     let (_sender, silent) = mpsc::channel::<()>();
     assert!(with_limit(Limit::Stall(PERIOD), || silent.recv_timeout(2 * PERIOD)).1.is_none());
 }

@@ -37,7 +37,7 @@ pub enum Error {
     NotErased(#[from] io::Error),
 }
 
-/// The city's secret from one dealing (one split into shares), and the earlier secrets that it unwraps.
+/// The city's secret from one dealing (one split into shares), and the secrets of earlier dealings, which it unwraps.
 #[derive(Clone, Default)]
 struct Secrets {
     check: Option<Digest>,
@@ -78,7 +78,8 @@ pub struct Custody {
 }
 
 impl Custody {
-    /// Creates a locked custody. `dir` holds the shares, and is created with the first one.
+    /// Creates the custody in the locked state, with no secret in memory. `dir` holds this server's shares,
+    /// and is created when the first is stored.
     pub fn new(dir: PathBuf) -> Self {
         Self { shares: Shares { dir }, secrets: Mutex::default(), keyring: Keyring::default() }
     }
@@ -132,8 +133,8 @@ impl Custody {
             true => Ok(()),
             false => self.collect(city, dealing, &view.members).await.and_then(|it| self.adopt(dealing, it)),
         };
-        // Do this even if unlocking failed: the secrets of the previous dealing open all but the newest
-        // projects.
+        // Fill the keyring even if unlocking failed, because the earlier secrets in memory still unwrap the
+        // keys of all but the newest projects.
         self.fill_keyring(&view.keys);
         unlocked
     }
@@ -188,7 +189,7 @@ impl Custody {
 
     fn fill_keyring(&self, keys: &Arc<CityKeys>) {
         let secrets = self.secrets();
-        // A state that is older than the secrets may lack a rotation.
+        // Ignore `keys` if they are older than the secrets in memory, because they may lack a key rotation.
         if keys.dealing.as_ref().map(|it| &it.generation) < secrets.by_generation.keys().next_back() {
             return;
         }
@@ -257,9 +258,9 @@ impl Attempt {
 }
 
 impl Dealer {
-    /// Deals new shares if that is due: on the leader when the servers or the recovery code have changed, and
-    /// on any server whose own share is lost. Of two concurrent dealers, one is refused. A server that has
-    /// the current secret also erases its older shares here.
+    /// Distributes the shares of a new secret if that is due. The leader does so when the servers or the
+    /// recovery code have changed, and any server does when its own share is lost. If two servers do it
+    /// concurrently, one is refused. A server that has the current secret also erases its older shares here.
     pub async fn deal_if_due(&mut self, custody: &Custody, city: &dyn City) -> Result<(), Error> {
         let (view, me, known) = (city.view(), city.me(), custody.secrets().clone());
         if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {
@@ -275,8 +276,8 @@ impl Dealer {
                 (is_lost || is_outdated) && known.of(dealing).is_some()
             }
         };
-        // A server that does not store its share counts as down, and its error is still returned. The others
-        // get another secret, because that share may have been stored after all.
+        // If a server fails to store its share, retry without that server, but still return its error. The
+        // retry uses a new secret, because the share may have been stored after all.
         let (mut usable, mut outcome) = (view.clone(), Ok(()));
         while let Some(plan) = Plan::of(&usable).filter(is_due) {
             let index = self.attempts.iter().position(|it| it.plan == plan).unwrap_or(self.attempts.len());

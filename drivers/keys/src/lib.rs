@@ -52,7 +52,7 @@ pub struct View {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     pub generation: u64,
-    /// See [`Dealing::check`](scp_model::keys::Dealing::check).
+    /// A hash of the secret, which identifies the dealing: see [`Dealing::check`](scp_model::keys::Dealing::check).
     pub check: Digest,
     pub value: Secret,
 }
@@ -70,9 +70,9 @@ pub enum Part {
 pub trait City: Send + Sync {
     fn me(&self) -> NodeId;
     fn view(&self) -> View;
-    /// [`Custody::part`] of another server. It answers only current members.
+    /// Requests another server's share, or the secret itself, from its [`Custody::part`]. A server answers only current members.
     async fn request_part(&self, node: NodeId, check: Digest) -> Option<Part>;
-    /// [`Custody::store`] on a server, which may be this one.
+    /// Sends a share to a server, which may be this one, to be saved with [`Custody::store`].
     async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String>;
     async fn commit(&self, command: Command) -> Result<(), String>;
 }

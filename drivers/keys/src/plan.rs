@@ -9,7 +9,7 @@ use scp_model::{
 
 use crate::View;
 
-/// The dealing that the city should have.
+/// The desired dealing: which servers hold a share of the city's secret, and how many shares recover it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) generation: u64,
@@ -36,7 +36,8 @@ impl Plan {
         })
     }
 
-    /// Whether the dealing satisfies the plan. A holder that is only down keeps its share.
+    /// Whether the existing dealing (the distribution of shares) satisfies the plan. A holder that is down
+    /// but still a member keeps its share.
     pub(crate) fn is_met_by(&self, dealing: &Dealing, members: &BTreeSet<NodeId>) -> bool {
         (dealing.threshold, dealing.recovery_key) == (self.threshold, self.recovery_key)
             && self.holders.iter().all(|node| dealing.holders.contains_key(node))

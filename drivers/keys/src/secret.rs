@@ -117,7 +117,7 @@ impl Secret {
         <[u8; 32]>::try_from(&*opened).ok().map(Self)
     }
 
-    /// Seals the secret for the owner of the private key. Returns `None` if no such key can exist.
+    /// Encrypts the secret to the public key `recipient`. Returns `None` if that key is invalid.
     pub(crate) fn seal(&self, recipient: PublicKey) -> Option<Wrapped> {
         let own = SigningKey::from_bytes(&random());
         let ephemeral = own.verifying_key().to_bytes();

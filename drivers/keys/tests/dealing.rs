@@ -49,7 +49,7 @@ struct Model {
     running: BTreeMap<NodeId, Arc<Custody>>,
     late: Vec<Late>,
     has_faults: bool,
-    /// A share was lost, and no dealing has given all holders one since.
+    /// Whether a server has lost its share, and new shares have not yet been distributed to all holders.
     has_loss: bool,
     joined: u64,
     codes: u8,
@@ -141,7 +141,8 @@ impl Model {
         Arc::make_mut(&mut self.now.keys).recovery_key = Some(public_key(self.codes));
     }
 
-    /// Whether the city can do without this server's share. It is never asked to survive two losses at a time.
+    /// Whether enough shares remain without this server's. Always false while an earlier loss is unrepaired,
+    /// because the test causes only one loss at a time.
     fn can_spare(&self, node: NodeId) -> bool {
         let others = self.holders().into_iter().filter(|it| *it != node).count();
         !self.has_loss && self.dealing().is_some_and(|it| others >= usize::from(it.threshold))
@@ -181,7 +182,8 @@ impl Model {
 struct Port<'a> {
     model: &'a Mutex<Model>,
     me: NodeId,
-    /// The only servers that are back after a power cut. `None` means the running servers, with faults.
+    /// After a simulated power cut, the only servers that can be reached. With `None`, requests go to the
+    /// running servers and are subject to injected faults.
     disks: Option<&'a [NodeId]>,
 }
 
@@ -268,7 +270,7 @@ impl Simulation {
         self.model.get_mut().unwrap()
     }
 
-    /// One round of a server's services. Any server may believe that it leads.
+    /// Runs a server's key services once. Any server may believe that it is the leader.
     fn round(&mut self, me: NodeId) {
         let model = self.model();
         let Some(custody) = model.running.get(&me).cloned() else { return };
@@ -323,7 +325,7 @@ impl Simulation {
         assert_eq!(model.holders(), Vec::from_iter(members.iter().copied()));
         assert_eq!((dealing.holders.len(), dealing.threshold), (members.len(), threshold(members.len())));
 
-        // One more dealing also rules out the shares of attempts that never committed.
+        // Force one more dealing, so that the servers also erase the shares of attempts that never committed.
         model.replace_code();
         (0..2).for_each(|_| members.iter().for_each(|node| self.round(*node)));
         let model = self.model();

@@ -2,8 +2,8 @@
 //!
 //! # What is measured
 //! - **Throughput** of one TCP connection: between guests of two servers, with bridge, rules and each back end; and between
-//!   the two servers over plain VXLAN. The runs alternate; results are medians, also of each turn's ratios. Open vSwitch uses its
-//!   userspace datapath unless the module `openvswitch` is loaded, and the names of its measures say so.
+//!   the two servers over plain VXLAN. The runs alternate; results are medians, also of the ratios between adjacent runs. Open
+//!   vSwitch uses its userspace datapath unless the module `openvswitch` is loaded, and the names of its measures say so.
 //! - **Rules** of 10,000 ports on one server: changing a security group that all ports have, and reloading all rules after an
 //!   external deletion. The time runs from the request to its completion, and includes all other checks of that pass; results
 //!   are medians.
@@ -146,7 +146,7 @@ fn rules() {
     print("rules_of_10000_ports_loaded", median(loaded.collect()) * 1e3, "ms");
 }
 
-/// The desired state of a server whose ports all have a group that allows the TCP port `first`.
+/// The desired state of a server whose ports all have a security group that allows the TCP port `first`.
 fn order(first: u16) -> NodeNetwork {
     let rule =
         Rule { protocol: Protocol::Tcp { first, last: first }, from: Source::Range(range("0.0.0.0/0")) };

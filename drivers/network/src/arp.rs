@@ -44,8 +44,8 @@ pub(crate) struct Said {
     pub(crate) address: Ipv4Addr,
     /// The packet announces its sender's address and asks for no other.
     pub(crate) is_announcement: bool,
-    /// The packet's recipient. It matters because a machine that still has an address that we announce first
-    /// replies to our announcement.
+    /// The packet's recipient. A previous holder of an address replies to our announcement, and the recipient
+    /// distinguishes that reply from a new claim.
     pub(crate) to: Mac,
 }
 
@@ -93,7 +93,7 @@ fn hear(socket: &OwnedFd) -> io::Result<Option<Said>> {
                 None => continue,
             },
             Err(Errno::AGAIN) => return Ok(None),
-            // One interface going down does not affect the others.
+            // Keep reading if an interface has gone down, because the socket receives from all interfaces.
             Err(Errno::INTR | Errno::NETDOWN) => continue,
             Err(error) => return Err(error.into()),
         }
@@ -127,8 +127,8 @@ pub(crate) fn broadcast(socket: &OwnedFd, index: u32, ether_type: u16, packet: &
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Announces that the addresses are at the speaker's interface. Some hosts accept only requests, and some
-/// only replies.
+/// Sends gratuitous ARP for the addresses from the speaker's interface, both as requests and as replies,
+/// because some hosts accept only one kind.
 pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let socket = listen()?;
     for address in addresses {
@@ -162,7 +162,8 @@ pub(crate) fn holder(
     Ok(request(speaker, &[address].into(), within, counts)?.remove(&address))
 }
 
-/// Whether a host replies to the speaker. Its other packets do not count, because they may arrive at another interface.
+/// Whether a host replies to an ARP request from `speaker`. The host's other ARP packets do not count,
+/// because they may have arrived at another interface.
 pub(crate) fn is_answered(speaker: Speaker, host: Ipv4Addr) -> io::Result<bool> {
     Ok(!request(speaker, &[host].into(), ANSWER_WITHIN, |said| said.to == speaker.mac)?.is_empty())
 }

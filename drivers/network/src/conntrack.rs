@@ -38,7 +38,7 @@ pub(crate) fn delete_to(addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkErr
     filters_to(addresses, &all).into_iter().try_for_each(|(side, at)| delete(&[side, &at.to_string()]))
 }
 
-/// The filters for these addresses that match a line of the listing.
+/// Returns the `conntrack` filters for these addresses that match at least one connection in `listing`.
 fn filters_to(addresses: &BTreeSet<Ipv4Addr>, listing: &str) -> BTreeSet<(&'static str, Ipv4Addr)> {
     let filters = listing.lines().flat_map(|line| {
         let destinations = line.split(' ').filter_map(|word| word.strip_prefix("dst=")?.parse().ok());
@@ -80,7 +80,7 @@ fn insertion(line: &str) -> Option<String> {
     if (reply_from, reply_from_port) != (to, to_port) {
         line.push_str(&format!(" --dst-nat {reply_from}:{reply_from_port}"));
     }
-    // Keep the mark, which identifies a connection that came through another node's floating IP.
+    // Keep the conntrack mark, which identifies a connection that came through another node's floating IP.
     let mark = words.iter().find_map(|word| word.strip_prefix("mark=")).filter(|mark| *mark != "0");
     line.extend(mark.map(|mark| format!(" --mark {mark}")));
     Some(line)

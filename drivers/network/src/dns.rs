@@ -26,8 +26,8 @@ const ANNOUNCED: &str = "60,1800";
 /// A lifetime of zero announces the prefixes but no default route.
 const ANNOUNCED_WITHOUT_ROUTE: &str = "60,0";
 
-/// The DHCPv6 identity of all routers, so that a guest that moves finds its server again. The number is the
-/// one reserved for examples (RFC 5612).
+/// The DHCPv6 server identifier. All routers share it, so that a guest that moves finds its server again.
+/// 32473 is the enterprise number reserved for examples (RFC 5612).
 const DUID: &str = "32473,53:43:50";
 
 /// Fallback domain for a router whose own domain is invalid. Such a configuration is normally refused
@@ -116,7 +116,7 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
     let own = (is_bridged && options.dns_servers.is_empty()).then_some(IpAddr::V4(names::METADATA));
     let servers: String = servers.chain(&own).map(|server| format!(",{server}")).collect();
     lines.extend((!servers.is_empty()).then(|| format!("option:dns-server{servers}")));
-    // An option without a value is not sent.
+    // Without a gateway, give the router option no value, which makes dnsmasq omit it.
     lines.push(if options.has_no_gateway {
         "option:router".into()
     } else {

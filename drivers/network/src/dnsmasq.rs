@@ -34,7 +34,8 @@ use crate::{NetworkError, dns::Files, names, tools};
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
 /// Timeout of one probe. dnsmasq responds in microseconds, but the server may be loaded.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(600);
-/// dnsmasq binds a new address a moment after the address appears, so the query is repeated.
+/// Interval at which the probe's DNS query is repeated, because dnsmasq binds a new address only a moment
+/// after the address appears.
 const QUERY_EVERY: Duration = Duration::from_millis(100);
 /// `version.bind CH TXT`, which dnsmasq answers without an upstream server.
 const QUERY: &[u8] = b"sc\0\0\0\x01\0\0\0\0\0\0\x07version\x04bind\0\0\x10\0\x03";
@@ -122,7 +123,7 @@ impl Dnsmasq {
         let offered = if is_kept { offered.as_str() } else { "" };
         self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
         match is_kept {
-            // A process that has just exited is started next time.
+            // Make dnsmasq reload its files. If it has just exited, the next call starts it.
             true => daemon.signal(Signal::HUP),
             false => self.start(&configuration)?,
         }
@@ -130,7 +131,8 @@ impl Dnsmasq {
         Ok(failure)
     }
 
-    /// Repeats a failed query often enough for the watchdog to recognise a hang, because the driver's next run is seconds away.
+    /// Probes dnsmasq with a DNS query. A failed query is repeated until the watchdog can recognise a hang,
+    /// because the driver's next reconciliation is seconds away.
     fn probe(&mut self, daemon: &Supervised, listener: SocketAddr) -> Result<Option<Failure>, NetworkError> {
         for _ in 0..=IDLE_PROBES_MAX {
             let has_answered = answers(listener.ip(), listener, ANSWERS_WITHIN)?;
@@ -223,7 +225,8 @@ fn make_own_dir(dir: &Path) -> io::Result<()> {
     let user =
         accounts.lines().find_map(|line| line.strip_prefix("dnsmasq:")?.split(':').nth(1)?.parse().ok());
     let set = |user: u32| {
-        // Linux's format: the version, then tag, permissions and id of the owner, the user, the group, the mask, and others.
+        // Linux encodes an ACL as a version, followed by entries of tag, permissions and id. These entries
+        // are for the owner, dnsmasq's user, the group, the mask, and others.
         let entries: [(u16, u16, u32); 5] =
             [(1, 7, !0), (2, 5, user), (4, 0, !0), (0x10, 5, !0), (0x20, 0, !0)];
         let encoded = entries

@@ -35,7 +35,8 @@ use crate::{
 
 /// Number of routers that are processed concurrently. Each mostly waits for programs.
 const AT_ONCE: usize = 4;
-/// The kernel does not report changes of settings, proxy ARP entries and WireGuard's peers, so they are read this often.
+/// Interval at which the node's state is reread in any case, because the kernel does not report changes of
+/// sysctls, proxy ARP entries and WireGuard's peers.
 const READ_EVERY: Duration = Duration::from_secs(30);
 
 /// State that can be read while the desired state is being applied.
@@ -97,7 +98,7 @@ pub(crate) struct Driver {
     ports: BTreeMap<ResourceId, NetNumber>,
     /// Whether a check has once found all prerequisites present.
     is_equipped: bool,
-    /// Changes in the node's own namespace.
+    /// Receives the kernel's change notifications for the node's own namespace.
     watch: Watch,
     /// The desired state that was last applied in full and without an error, and when.
     settled: Option<(NodeNetwork, Instant)>,
@@ -141,8 +142,8 @@ impl Driver {
     }
 
     pub(crate) fn maintain(&mut self, order: NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
-        // Read the kernel's notifications first, so that any change during this round, even the driver's own,
-        // causes another full round.
+        // Read the kernel's notifications first, so that any change during this reconciliation, even the
+        // driver's own, makes the next one a full reconciliation.
         let (news, settled) = (self.watch.news(), self.settled.take());
         let is_idle = settled.as_ref().is_some_and(|(last, at)| *last == order && at.elapsed() < READ_EVERY)
             && !(news.links || news.rules || self.needs_polling(&order));
@@ -163,7 +164,8 @@ impl Driver {
         Ok(repairs)
     }
 
-    /// Whether a round depends on something that the kernel does not report.
+    /// Whether a full reconciliation is needed even without a notification, because it depends on state whose
+    /// changes the kernel does not report.
     fn needs_polling(&self, order: &NodeNetwork) -> bool {
         self.config.ovs.is_some()
             || self.node.has_yielded()
@@ -187,7 +189,7 @@ impl Driver {
         }
         let (screened, mut failures) = lan::screen(order)?;
         let order = &*screened;
-        // Without these rules, no guest is connected to anything.
+        // Load the node's firewall rules first. If that fails, return before any guest is connected.
         let protected = self.node.protect(order)?;
         let mut repairs = Vec::new();
         let mut take = |router, done: Result<Vec<String>, NetworkError>| match done {
@@ -253,8 +255,8 @@ impl Driver {
         self.transport.status()
     }
 
-    /// Returns the desired state without the floating IPs of shared addresses that a guest on another node
-    /// holds.
+    /// Returns the desired state without the floating IPs that another node must serve: those that lead to a
+    /// shared (virtual) address whose current holder is a guest on that node.
     fn served<'a>(&self, order: &'a NodeNetwork) -> Cow<'a, NodeNetwork> {
         let mut served = Cow::Borrowed(order);
         for (number, wanted) in order.routers.iter().filter(|(_, router)| !router.shared.is_empty()) {

@@ -52,7 +52,8 @@ pub(crate) struct Ordered {
     pub(crate) uplink: usize,
     /// The interface on which the node answers for the address.
     pub(crate) device: String,
-    /// `None` if the address leads to the server itself. Flattened, as release 0.2 stored it.
+    /// The tenant's destination, or `None` if the address leads to the server itself. The field is flattened
+    /// to match the file format of release 0.2.
     #[serde(flatten)]
     behind: Option<Behind>,
 }
@@ -99,8 +100,8 @@ struct Claim {
 pub(crate) struct Claims(BTreeMap<Ipv4Addr, Claim>);
 
 impl Claims {
-    /// The addresses to probe before they are taken. `held` is what the kernel answers for now; `is_first`
-    /// means that nothing was applied since this process started.
+    /// Returns the addresses that another machine may hold, and that need an ARP probe before this node claims them. `held` has
+    /// those that the kernel answers ARP for; `is_first` means that nothing was applied since this process started.
     pub(crate) fn doubtful(
         &self,
         ordered: &BTreeMap<Ipv4Addr, Ordered>,
@@ -152,7 +153,8 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// Builds the entries. `kept` is the server's own floating IP if it has moved and is still delivered here.
+    /// Builds the entries. `kept` is the server's own floating IP if it has moved to another server, but is
+    /// still delivered here for its open connections.
     pub(crate) fn of(
         claims: &Claims,
         kept: Option<&OwnFloating>,
@@ -179,7 +181,7 @@ impl Ways {
         }
         if !used.is_empty() {
             ways.rules.insert(format!("pref {PRIORITY} lookup {TABLE}"), String::new());
-            // Replies to this node's guests would otherwise leave by the uplink's gateway.
+            // Add a route to each local router, or replies to this node's guests would leave by the uplink's gateway.
             for router in routers {
                 let (address, link) = (names::transit_address(*router, End::Router), names::transit(*router));
                 ways.routes.insert(format!("{address} table {TABLE}"), format!("dev {link} scope link"));
@@ -190,12 +192,12 @@ impl Ways {
                 continue;
             };
             let table = table(place);
-            // `ip` prints a single address without its prefix.
+            // Strip `/32`, to match how `ip` prints a single address.
             let range = uplink.range.to_string();
             let range = range.trim_end_matches("/32");
             ways.routes.insert(format!("{range} table {table}"), format!("dev {device} scope link"));
             if let Some(gateway) = uplink.gateway {
-                // The server's own address may be the only one that it has in that network.
+                // Use `onlink`, because the server may have no address in the gateway's network other than its own floating IP.
                 ways.routes
                     .insert(format!("default table {table}"), format!("via {gateway} dev {device} onlink"));
             }

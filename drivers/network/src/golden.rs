@@ -155,7 +155,8 @@ fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
     assert_eq!(entries(&gone, &before), [format!("fdb del 02:00:00:00:00:05 dev {tunnel} master")]);
 }
 
-/// Checks only the extra configuration that the shop's router has on a node that does not forward its ports.
+/// Checks the extra configuration that the sample router needs when another node (the entrance) receives the
+/// traffic of its forwarded ports.
 #[test]
 fn answers_go_back_through_the_entrance_as_reviewed() {
     let router = shop();

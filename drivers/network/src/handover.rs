@@ -25,14 +25,15 @@ use crate::{
     names, tools,
 };
 
-/// How long open connections are kept after a move. The router gives the connections of a replaced process
-/// the same time.
+/// How long open connections are kept after the address has moved. It equals the application router's time
+/// for draining a replaced process.
 const KEEP_TIME: Duration = Duration::from_secs(600);
-/// Two healthy servers learn of a move within this time of each other.
+/// Maximum time between the moments at which two healthy servers learn that the address has moved.
 const SKEW: Duration = Duration::from_secs(5);
 /// Timeout for an ARP reply. A kernel replies immediately, and this delay is part of every failover.
 const ANSWER_TIME: Duration = Duration::from_millis(50);
-/// Maximum number of connections listed individually. Further ones are all forwarded to the former holder.
+/// Maximum number of connections that the address's new holder records as its own. Packets of further
+/// connections are forwarded to the former holder.
 const CONNECTIONS_MAX: usize = 1 << 20;
 const FORMER_TABLE: &str = "netdev scp_former";
 const SUCCESSOR_TABLE: &str = "netdev scp_successor";
@@ -48,11 +49,11 @@ pub(crate) struct Handover {
 struct Former {
     own: OwnFloating,
     since: Instant,
-    /// The desired state no longer has the address here.
+    /// Whether the desired state confirms that the address has left this server.
     is_confirmed: bool,
 }
 
-/// Where this server sends the packets of older connections.
+/// The former holder of an address, to which this server forwards the packets of connections that began before the move.
 #[derive(Debug)]
 struct Forwarding {
     speaker: Speaker,
@@ -78,7 +79,8 @@ impl Handover {
         self.former.as_ref().is_some_and(Former::has_expired)
     }
 
-    /// Gives up the address. If the kernel refuses the filter, its connections end with the move.
+    /// Gives up the address, but keeps its open connections. If the kernel refuses the ARP filter for that,
+    /// they end with the move.
     pub(crate) fn give_up(&mut self, own: OwnFloating, device: &str, is_confirmed: bool) {
         match load(FORMER_TABLE, &former_rules(own.address, device, is_confirmed)) {
             Ok(()) => self.former = Some(Former { own, since: Instant::now(), is_confirmed }),
@@ -129,7 +131,8 @@ impl Handover {
         };
         let answers_probes =
             || (0..3).any(|_| answers(Speaker { address: Ipv4Addr::UNSPECIFIED, ..speaker }));
-        // Skip this check if the interface has no address, because it can then send only ARP probes.
+        // Check whether the former holder still answers ordinary ARP requests. Skip that if our interface has
+        // no address, because it can then send only ARP probes, which have no sender address.
         let still_claims = || checked.is_none() && !speaker.address.is_unspecified() && answers(speaker);
         if since.elapsed() >= KEEP_TIME || !answers_probes() || still_claims() {
             self.stop_forwarding();
@@ -172,8 +175,9 @@ fn former_rules(address: Ipv4Addr, device: &str, is_offered: bool) -> String {
     )
 }
 
-/// Builds the successor's rules. The TTL counts the hops along former holders, and breaks a loop of them. The
-/// timeout ends the forwarding even if this process does not.
+/// Builds the rules by which the address's new holder forwards older connections to the former holder. That
+/// server may forward them in turn, so each hop lowers the TTL to break loops. A timeout in the rules ends
+/// the forwarding even if this process does not.
 fn successor_rules(forwarding: &Forwarding, device: &str, clients: &[(SocketAddr, u16)]) -> String {
     let Forwarding { speaker, address, to, .. } = forwarding;
     let (from, to, seconds) = (names::mac(speaker.mac), names::mac(*to), KEEP_TIME.as_secs());

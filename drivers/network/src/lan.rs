@@ -13,7 +13,7 @@
 //!
 //! # Two copies of a VM
 //! A server that is cut off from the city may still reach the LAN, and cannot tell a failover from a lost quorum. Each node
-//! therefore broadcasts a *claim* for each of its bridged VMs in every round: the VM's id (16 bytes) and epoch (8 bytes).
+//! therefore broadcasts a *claim* for each of its bridged VMs at every reconciliation: the VM's id (16 bytes) and epoch (8 bytes).
 //! A node that receives a later epoch than its own disconnects that VM from the uplink. nftables does this, so it works
 //! while `scpd` is down. Guests cannot send claims, because only their IPv4 and ARP frames pass.
 
@@ -38,9 +38,11 @@ use crate::{
 };
 
 const REMOVE_RULES: &str = "table netdev scp {}\ndelete table netdev scp\n";
-/// The EtherType of claims, which IEEE 802 reserves for local experimental use.
+/// The EtherType of claim frames, by which a node announces the bridged VMs that it runs. IEEE 802 reserves
+/// it for local experimental use.
 const CLAIM_TYPE: u16 = 0x88b5;
-/// The MACs of VMs that another node has claimed. Entries expire, because any host of the LAN can forge a claim.
+/// The nftables set of the MACs of VMs that another node claims to run with a later epoch. Entries expire,
+/// because any host of the LAN can forge a claim.
 const SUPERSEDED: &str =
     "set superseded { type ether_addr; size 65535; flags dynamic, timeout; timeout 60s; }";
 /// Matches broadcast and multicast frames.
@@ -49,7 +51,7 @@ pub(crate) const TO_ALL: &str = "ether daddr & 01:00:00:00:00:00 == 01:00:00:00:
 /// The node's side of all bridged networks.
 #[derive(Debug)]
 pub(crate) struct Lans {
-    /// Lists the interfaces that were made promiscuous. It exists while anything is bridged.
+    /// A file that lists the interfaces which this driver made promiscuous. It exists while any network is bridged.
     record: PathBuf,
     /// The rules that were loaded last, and how `nft` listed them.
     loaded: Option<(String, String)>,
@@ -83,9 +85,9 @@ impl Lans {
             let Some(lan) = &router.lan else { continue };
             match (row(&names::lan_link(*number)), found.device(lan.uplink).and_then(row)) {
                 (Some(link), Some(uplink)) => attachments.push(Attachment { link, uplink, router }),
-                // The network's router has failed, and reports why.
+                // The link is missing because the network's router could not be set up. The router reports that error.
                 (None, Some(_)) => {}
-                // The network's VLAN was refused, and the node's side reports why.
+                // The uplink is missing because the kernel refused its VLAN. `NodeSide` reports that error.
                 (_, None) if found.device(lan.uplink).is_some() => {}
                 (_, None) => missing = order.uplinks.get(lan.uplink),
             }
@@ -102,7 +104,7 @@ impl Lans {
         for attachment in &attachments {
             let (link, uplink) = (attachment.link, attachment.uplink.index());
             self.claims.extend(placed(attachment.router).map(|(_, vm, epoch)| (uplink, vm, epoch)));
-            // A new link still has a random MAC.
+            // Do not report the first setup of a link as a repair. A new link is recognised by its MAC, which is still random.
             if attachment.redirect()? && link.mac() == attachment.uplink.mac() {
                 repairs.push(format!("link {} was changed", link.name()));
             }
@@ -115,7 +117,8 @@ impl Lans {
         }
     }
 
-    /// Broadcasts the claims of this node's VMs.
+    /// Broadcasts a claim frame with the id and epoch of each bridged VM on this node, so that other nodes
+    /// disconnect older copies of it.
     pub(crate) fn claim(&self) -> Result<(), NetworkError> {
         if self.claims.is_empty() {
             return Ok(());
@@ -123,7 +126,7 @@ impl Lans {
         let socket = arp::listen().map_err(|error| NetworkError::arp(&error))?;
         for (uplink, vm, epoch) in &self.claims {
             let claim = [&vm.0.as_bytes()[..], &epoch.0.to_be_bytes()[..]].concat();
-            // An uplink that is down must not hold up the others. The next round repeats the claim.
+            // An uplink that is down must not hold up the other uplinks. The next reconciliation repeats the broadcast.
             if let Err(error) = arp::broadcast(&socket, *uplink, CLAIM_TYPE, &claim) {
                 tracing::debug!(%vm, %error, "cannot claim a bridged VM");
             }
@@ -171,9 +174,9 @@ impl Lans {
 }
 
 impl Attachment<'_> {
-    /// Delivers to the server what guests send to it, and their ARP broadcasts: nftables cannot inject a frame into an
-    /// interface's ingress. The rest is left to nftables, because a frame that tc redirects skips the egress hook.
-    /// Returns whether anything had to change.
+    /// Installs tc filters that deliver to the server the guests' frames for it, and their ARP broadcasts. This needs
+    /// tc, because nftables cannot inject a frame into an interface's ingress. All other frames are left to nftables,
+    /// because a frame that tc redirects skips the egress hook. Returns whether anything had to change.
     fn redirect(&self) -> Result<bool, NetworkError> {
         let (link, uplink) = (self.link.name(), self.uplink.name());
         let mac = names::mac(self.uplink.mac().unwrap_or_default());
@@ -193,7 +196,7 @@ impl Attachment<'_> {
             format!("filter add dev {link} ingress pref {priority} {filter} dev {uplink}")
         }));
         tools::batch("tc", &lines)?;
-        // With the uplink's MAC, frames for the server are classified as its own.
+        // Give the link the uplink's MAC, so that the kernel treats guests' frames for the server as addressed to this host.
         tools::batch("ip", &[format!("link set dev {link} address {mac} up")])?;
         Ok(true)
     }
@@ -213,11 +216,12 @@ fn placed(router: &Router) -> impl Iterator<Item = (Mac, VmId, Epoch)> {
     ports.filter_map(move |port| Some((port.mac, port.vm?, *router.lan.as_ref()?.epochs.get(&port.vm?)?)))
 }
 
-/// Builds the chain that compares a received claim with the VMs on one uplink.
+/// Builds the chain that marks a local VM on one uplink as superseded when another node's claim frame has a later epoch for it.
 fn claims_chain(index: u32, attachments: &[&Attachment<'_>]) -> String {
     let rules = attachments.iter().flat_map(|it| placed(it.router)).map(|(mac, vm, epoch)| {
         let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
-        // The MAC passes through the frame, because nft 1.0.6 cannot list a constant key.
+        // Write the VM's MAC into the frame and add it to the set from there, because nft 1.0.6 cannot list a
+        // rule that adds a constant key.
         format!("{is_later} ether saddr set {} update @superseded {{ ether saddr }}", names::mac(mac))
     });
     format!("chain claims_{index} {{\n{}\n}}", rules.collect::<Vec<_>>().join("\n"))
@@ -244,12 +248,13 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
     let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{\n{SUPERSEDED}")];
     for ((index, uplink), attachments) in by_uplink {
         lines.push(claims_chain(index, &attachments));
-        // Tagged frames belong to the uplink's VLANs.
+        // Handle only untagged IPv4 and ARP frames. Tagged frames belong to the uplink's VLANs.
         lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
         lines.push("ether daddr @superseded accept".into());
         for it in &attachments {
             let to = format!("to \"{}\"", it.link.name());
-            // A rule holds its link's index, so a new link needs new rules.
+            // Put the link's index in the text, so that the rules are reloaded when the link is recreated.
+            // Loaded rules refer to a link by its index.
             lines.push(format!("# link {}", it.link.index()));
             let ends = enabled_ports(it.router)
                 .flat_map(|port| addresses(port).map(|at| format!("{} . {at}", names::mac(port.mac))));
@@ -278,8 +283,8 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
 }
 
 /// Disables the bridged ports that would take the address of a server or a gateway. Returns the resulting
-/// desired state, and an error for each such port. The state does not know those machines' MACs, and a server
-/// may get an address after it was granted to a project.
+/// desired state, and an error for each such port. The node must check this, because the replicated state
+/// does not know those machines' MACs, and a server may get an address after it was granted to a project.
 pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<NetworkError>), NetworkError> {
     if !is_bridging(order) {
         return Ok((Cow::Borrowed(order), vec![]));

@@ -141,7 +141,7 @@ pub struct Config {
     pub dir: PathBuf,
     /// Runtime directory. Like the networks, it does not survive a reboot.
     pub run_dir: PathBuf,
-    /// This node's address among the members.
+    /// This node's mesh address, at which the other nodes reach it.
     pub own_address: IpAddr,
     /// Selects Open vSwitch as the tunnel layer, instead of the kernel's VXLAN devices.
     pub ovs: Option<OvsOptions>,

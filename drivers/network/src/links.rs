@@ -21,9 +21,9 @@ use crate::{
 /// The gateway's link-local address. Like its MAC, it is the same on every node.
 pub(crate) const GATEWAY_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// Mark on guests' replies to clients that came in through another node.
+/// Packet mark (fwmark) of guests' replies to clients that came in through another node.
 pub(crate) const ENTRANCE_MARK: &str = "0x1";
-/// Routing table for the replies that have that mark.
+/// Routing table for the replies that have `ENTRANCE_MARK`.
 pub(crate) const ENTRANCE_TABLE: u32 = 53000;
 pub(crate) const ENTRANCE_PRIORITY: u32 = 530;
 /// The metric by which static routes are recognised.
@@ -34,7 +34,7 @@ pub(crate) const STATIC_METRIC: u32 = 530;
 pub(crate) enum Kind {
     Bridge,
     Tunnel(Tunnel),
-    /// One end of a transit link. Deleting it also deletes the other end.
+    /// One end of a transit link, the veth pair between a router and the node. Deleting it also deletes the other end.
     Transit {
         router: NetNumber,
         end: End,
@@ -256,8 +256,8 @@ impl Links {
         self.destinations.insert((Remote { link: tunnel, mac }, remote.node));
     }
 
-    /// Routes marked packets to the router on another node. That router has the same MAC as the local one, so
-    /// the packets bypass the bridge, which would deliver them locally.
+    /// Routes replies with `ENTRANCE_MARK` to this router's copy on another node. They go directly into the
+    /// tunnel: both copies have the same MAC, so the bridge would deliver them locally.
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
         let (router, mac) = (names::ENTRANCE, names::GATEWAY_MAC);
         self.neighbour(IpAddr::V4(router), mac, tunnel);
@@ -318,8 +318,9 @@ impl Links {
         steps
     }
 
-    /// Leaves out entries that `fdb replace` moves to another port of their bridge. Deleting those first can fail: a new
-    /// port learns until it is configured, so a running guest may have moved its entry already.
+    /// Returns the forwarding entries, except those that `fdb replace` will move to another port of their
+    /// bridge. Deleting those first can fail: a new port learns MACs until it is configured, so a running
+    /// guest's traffic may have moved the entry already.
     fn forwarding_unless_moved(&self, wanted: &Self) -> Entries {
         let slots: BTreeSet<_> = wanted.forwarding.keys().filter_map(|key| wanted.slot(key)).collect();
         let is_replaced = |key: &str| self.slot(key).is_some_and(|slot| slots.contains(&slot));
@@ -345,7 +346,7 @@ impl Links {
         self.links.insert(name.into(), link(Kind::Port, None));
     }
 
-    /// Adds the taps that exist but are not wanted, which were taken out of their bridges.
+    /// Adds the taps of `seen` that are not desired but still open in a guest. They continue to exist, outside any bridge.
     pub(crate) fn beside_ports_of(mut self, seen: &Self) -> Self {
         for name in seen.ports().difference(&seen.abandoned) {
             self.links.entry(name.clone()).or_insert_with(|| link(Kind::Port, None));
@@ -374,7 +375,7 @@ impl Links {
 
     /// Describes the changes that another program made to these links.
     pub(crate) fn differences(mut self, seen: &Self) -> Vec<String> {
-        // A guest's taps disappear when it exits.
+        // Do not report missing taps, because a guest's taps disappear when it exits.
         for tap in self.ports().difference(&seen.ports()) {
             self.forget(tap);
         }
@@ -410,8 +411,8 @@ impl Links {
     }
 }
 
-/// Describes one end of a transit link. Its MTU must match the networks behind it, so that it is the node
-/// that reports an oversized packet, from an address that the sender can reach.
+/// Describes one end of a transit link. Its MTU must match that of the router's networks. The ICMP error for
+/// an oversized packet then comes from the node, whose address the sender can reach.
 pub(crate) fn transit(router: NetNumber, end: End) -> Link {
     link(Kind::Transit { router, end }, Some(names::transit_mac(router, end)))
 }
@@ -461,7 +462,8 @@ impl Link {
             Kind::Vlan { id, on } => {
                 steps.ip.push(format!("link add link {on} name {name} type vlan id {id}"))
             }
-            // The node's end is created with the router's end. The other kinds are created elsewhere.
+            // Nothing to create: the node's end of a transit link is created with the router's end, and taps
+            // and foreign links are created elsewhere.
             Kind::Transit { end: End::Node, .. } | Kind::Port | Kind::Foreign => {}
         }
     }

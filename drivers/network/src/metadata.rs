@@ -44,7 +44,7 @@ impl Drop for Listener {
     }
 }
 
-/// Listens in the calling thread's network namespace, which has the address.
+/// Listens in the calling thread's network namespace, which must have the metadata service's address.
 pub(crate) fn listen() -> Result<TcpListener, NetworkError> {
     let listening = TcpListener::bind((METADATA, 80)).and_then(|listener| {
         listener.set_nonblocking(true)?;

@@ -70,7 +70,7 @@ pub(crate) fn find(config: &Config) -> Vec<Missing> {
             missing.push(program(name, package));
         }
     }
-    // The remaining checks need these programs.
+    // Stop if a program is missing, because the remaining checks run these programs.
     if !missing.is_empty() {
         return missing;
     }

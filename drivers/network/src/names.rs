@@ -29,11 +29,11 @@ pub(crate) use scp_model::network::node::GATEWAY_MAC;
 /// The address of the metadata service, which all clouds use.
 pub(crate) const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
-/// The next hop for replies to forwarded ports when another node forwards them: that node's router. The
-/// address appears in no packet.
+/// A placeholder next hop that stands for the router on the entrance, the node that receives the traffic of
+/// forwarded ports. Replies are routed through it. The address appears in no packet.
 pub(crate) const ENTRANCE: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 253);
 
-/// The address range of all transit links.
+/// The address range of all transit links, the veth pairs between routers and their node.
 pub(crate) const TRANSIT: &str = "100.64.0.0/10";
 /// Number of addresses of each transit link.
 const TRANSIT_SIZE: u32 = 8;
@@ -81,8 +81,8 @@ pub(crate) fn transit_of(link: &str) -> Option<NetNumber> {
     (transit(number) == link).then_some(number)
 }
 
-/// Name of a VLAN on the interface with index `on`. It uses the index, because an interface name is too short
-/// to contain the parent's name.
+/// Name of a VLAN on the interface with index `on`. It contains the parent's index, because the parent's name
+/// might not fit in the 15 characters of an interface name.
 pub(crate) fn vlan(id: u16, on: u32) -> String {
     format!("{VLAN_PREFIX}{id}.{on}")
 }
@@ -103,7 +103,7 @@ pub(crate) fn ovs_port(tunnel_id: u32) -> String {
     format!("{OVS_PORT_PREFIX}{tunnel_id}")
 }
 
-/// The id of the tunnel whose port has that name.
+/// Returns the tunnel id in the name of an Open vSwitch port.
 pub(crate) fn ovs_port_of(link: &str) -> Option<u32> {
     link.strip_prefix(OVS_PORT_PREFIX)?.parse().ok().filter(|id| ovs_port(*id) == link)
 }
@@ -136,7 +136,8 @@ pub(crate) fn transit_mac(router: NetNumber, end: End) -> Mac {
     [0x02, 0x53, 0x43, end | high, middle, low]
 }
 
-/// The links of a segment, which only one router may have: the tunnel's number is unique on the node.
+/// The names of a segment's bridge and tunnel. Only one router at a time may have these links, because a
+/// tunnel's number must be unique on the node.
 pub(crate) fn segment_links(segment: NetNumber) -> [String; 2] {
     [bridge(segment), tunnel(segment)]
 }
@@ -175,7 +176,7 @@ pub(crate) fn mac(mac: Mac) -> String {
     text
 }
 
-/// The address that a guest's interface gives itself (RFC 4291, appendix A).
+/// The IPv6 link-local address that an interface derives from its MAC (RFC 4291, appendix A).
 pub(crate) fn link_local([a, b, c, d, e, f]: Mac) -> Ipv6Addr {
     let word = |high, low| u16::from_be_bytes([high, low]);
     Ipv6Addr::new(0xfe80, 0, 0, 0, word(a ^ 2, b), word(c, 0xff), word(0xfe, d), word(e, f))

@@ -36,7 +36,7 @@ use crate::{
 pub struct Networks {
     driver: Arc<Mutex<Driver>>,
     shared: Shared,
-    /// The probes' state. It is outside the driver, because a takeover must not wait for a probe.
+    /// The probes' state. It is outside the driver's lock, so that taking over a floating IP does not wait for a probe.
     probes: Arc<Mutex<Probes>>,
     visits: Arc<StdMutex<Option<mpsc::Receiver<Visit>>>>,
     /// Background tasks, which end when the last handle is dropped.
@@ -66,7 +66,7 @@ impl Networks {
         Ok(Self { driver, shared, probes, visits, _tasks: Arc::new(tasks) })
     }
 
-    /// Applies the node's desired network state. Idempotent. Returns the foreign changes that were repaired.
+    /// Applies the node's desired network state. Idempotent. Returns the changes by other programs that it has reverted.
     pub async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let order = order.clone();
         self.with(move |driver| driver.apply(&order)).await
@@ -79,7 +79,8 @@ impl Networks {
         self.with(move |driver| driver.maintain(order)).await
     }
 
-    /// Runs one round of probes, and repeats the announcements that are due. To be called every [`crate::PROBE_INTERVAL`].
+    /// Probes the uplinks and firewalls once, and repeats the gratuitous ARP announcements that are due. To
+    /// be called every [`crate::PROBE_INTERVAL`].
     pub async fn probe(&self, round: ProbeRound) -> Result<Probed, NetworkError> {
         let (mut probes, shared) = (self.probes.clone().lock_owned().await, self.shared.clone());
         blocking(move || probes.run(&round, &shared)).await
@@ -164,14 +165,14 @@ impl Networks {
         blocking(|| Ok(seen::interfaces(&seen::links()?))).await
     }
 
-    /// The back end of the tunnels, and whether they can be encrypted. Generates this node's key if it has none.
+    /// Returns the tunnels' back end, and whether they can be encrypted. Generates this node's WireGuard key if it has none.
     pub async fn tunnels(&self) -> Result<TunnelStatus, NetworkError> {
         self.with(|driver| Ok(driver.tunnels())).await
     }
 
     /// What this node lacks, each with the command that fixes it; empty if nothing.
     pub async fn missing(&self) -> Vec<Missing> {
-        // This fails only while the process exits, when nothing is fixed anyway.
+        // The call fails only while the process exits, when the result does not matter.
         self.with(|driver| Ok(driver.missing())).await.unwrap_or_default()
     }
 
@@ -190,7 +191,7 @@ async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
     loop {
         let said = match arp.recv(&mut packet).await {
             Ok(length) => arp::parse(&packet[..length]),
-            // Only one interface is down; the others continue.
+            // One interface has gone down, but the socket still receives from the other interfaces.
             Err(error) if error.kind() == ErrorKind::NetworkDown => None,
             Err(error) => {
                 tracing::warn!(%error, "nothing is heard of who takes floating addresses over");

@@ -38,7 +38,8 @@ use crate::{
     uplinks::{self, Found},
 };
 
-/// The addresses that this node answers ARP for, each with the time since when and the MAC.
+/// The addresses that this node answers ARP for, each with the time at which it took the address and the MAC
+/// that it answers with.
 pub(crate) type Held = Arc<Mutex<BTreeMap<Ipv4Addr, (Instant, Mac)>>>;
 
 #[derive(Debug)]
@@ -85,8 +86,8 @@ impl NodeSide {
         }
     }
 
-    /// Whether nothing was created here since the server booted, and no address is remembered from before.
-    /// The resolver's directory is the marker: it is created before the rules and removed after them.
+    /// Whether the driver has created nothing in the node's namespace since boot, and has no floating IP on record. The DNS
+    /// resolver's directory shows the former, because it is created before the firewall rules and removed after them.
     pub(crate) fn is_unused(&self) -> bool {
         !self.resolver.dir().exists() && self.claims.known().is_empty()
     }
@@ -111,8 +112,8 @@ impl NodeSide {
         scp_host::file::make_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
-        // Withdraw the address before the rules that protect it go, or the entire server would be reachable
-        // at it.
+        // Withdraw the server's own floating IP before its firewall rules are removed, or all of the server's
+        // ports would be reachable at it.
         let ordered = floating::ordered(order, &found.devices);
         self.withdraw_own(order, |address| !ordered.contains_key(&address))?;
         let gone: BTreeSet<_> =
@@ -159,7 +160,7 @@ impl NodeSide {
         Ok(())
     }
 
-    /// Begins the handover if the address is the server's own, and this node answers for it.
+    /// Starts handing the address over to another server, if it is the server's own floating IP and this node answers ARP for it.
     fn give_up(&mut self, address: Ipv4Addr, is_confirmed: bool) {
         let own = self.own.as_ref().filter(|own| own.address == address);
         let claim = self.claims.answered().find(|(answered, _)| *answered == address);
@@ -189,7 +190,7 @@ impl NodeSide {
         }
         let seen = seen::ours(&rows, None, &Tunnels::new())?;
         let mut repairs = match self.links.take() {
-            // Ignore the links of routers that were removed since: they disappeared with them.
+            // Ignore the links of routers that have been removed, because those links were deleted with their routers.
             Some(last) => last.only(&wanted).differences(&seen),
             None => vec![],
         };
@@ -214,7 +215,7 @@ impl NodeSide {
         (self.uplinks, self.routers, self.found) = (order.uplinks.clone(), routers.clone(), found);
         let own_device = order.own.as_ref().and_then(|own| self.found.device(own.uplink)).map(String::from);
         own_device.as_deref().map_or(Ok(()), uplinks::settle_own)?;
-        // Claim addresses before the resolver, so that a takeover does not wait for its health check.
+        // Claim the floating IPs first, so that their takeover does not wait for the DNS resolver's health check.
         let claimed = self.claim(order);
         repairs.extend(self.ensure_resolver()?);
         self.handover.check_former_holder();
@@ -321,7 +322,8 @@ impl NodeSide {
         Ok(repairs)
     }
 
-    /// Prepares for the connections of the former holder if this node is about to claim its own address.
+    /// If this node is about to claim the server's own floating IP, prepares to forward existing connections
+    /// to the address's former holder.
     fn take_over_own(&mut self, seen: &Ways) -> Result<(), NetworkError> {
         let own = self.own.as_ref().map(|own| own.address);
         let Some((address, ordered)) = self.claims.answered().find(|(address, _)| Some(*address) == own)
@@ -338,7 +340,8 @@ impl NodeSide {
         Ok(())
     }
 
-    /// Announces the newly taken addresses, and passes the held ones to the listeners on those networks.
+    /// Announces the newly `taken` addresses by ARP, and records all held ones for the task that listens for
+    /// other machines' announcements.
     fn hold(&mut self, now: &BTreeSet<Ipv4Addr>, taken: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
         let devices: BTreeMap<_, _> =
             self.claims.answered().map(|(address, ordered)| (address, ordered.device.clone())).collect();
@@ -390,8 +393,8 @@ impl NodeSide {
     }
 }
 
-/// The entries of the last run, without those that this run has removed already: routes go with their router's link, and
-/// [`NodeSide::protect`] withdraws addresses first.
+/// Returns the entries that should still exist: those of the last reconciliation (`done`), except those that the current one has
+/// already removed. Routes disappear with their router's link, and [`NodeSide::protect`] withdraws addresses early.
 fn expected(mut done: Entries, wanted: &Entries, seen: &Entries) -> Entries {
     done.retain(|key, rest| seen.contains_key(key) || wanted.get(key) == Some(rest));
     done
@@ -419,7 +422,7 @@ fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surro
     let forwards = here.flat_map(|it| it.forwards().iter().map(|forward| (it.address, forward)));
     let tcp = forwards.filter(|(_, forward)| forward.protocol == ForwardProtocol::Tcp);
     let mut tenants = order.tenants.clone();
-    // The setting is missing until the first rules have loaded the module.
+    // `nf_conntrack_max` does not exist until the first firewall rules have loaded the conntrack module.
     if let Some(table_size) =
         settings::number("netfilter/nf_conntrack_max").filter(|size| *size >= TABLE_SHARES)
     {

@@ -14,14 +14,15 @@ use crate::{
     lan, names, seen,
 };
 
-/// Number of announcements. The second is sent with the next reconciliation, in case the first is lost.
+/// Number of gratuitous ARP announcements for each guest. The second is sent with the next reconciliation, in
+/// case the first is lost.
 const ANNOUNCEMENTS: u8 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
     /// How often each bridged host was announced.
     announced: BTreeMap<(Mac, Ipv4Addr), u8>,
-    /// Shared addresses with a floating IP that a guest of this node holds.
+    /// The shared (virtual) addresses that a guest on this node holds, and that a floating IP leads to.
     held: BTreeSet<Ipv4Addr>,
 }
 

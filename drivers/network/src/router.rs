@@ -32,8 +32,8 @@ use crate::{
     watch::Watch,
 };
 
-/// Number of calls after which the whole state is reread even if the kernel reported no change: once a
-/// minute.
+/// Number of reconciliations after which the router's whole state is reread even if the kernel reported no
+/// change: once a minute.
 const UNREAD_MAX: u32 = 12;
 const DNS_PORT: u16 = 53;
 
@@ -76,7 +76,7 @@ impl LiveRouter {
                 }
                 tools::run("ip", &["netns", "add", &name], "")?;
                 let new = Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?;
-                // Apply the settings before taps are moved in, or the taps would give themselves addresses.
+                // Apply the sysctls before taps are moved into the namespace, or the taps would generate IPv6 addresses.
                 let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
                 inside(number, &new, || settings::ROUTER.iter().try_for_each(set))?;
                 new
@@ -153,7 +153,7 @@ impl LiveRouter {
         if (!is_known || is_new || since != Since::Untouched) && self.filter(order, node, since)? {
             touched.push("rules were changed".into());
         }
-        // Reread the links to find out whether a guest still has its tap.
+        // While a tap remains that is not in the desired state, reread the links to find out whether its guest has closed it.
         let is_left = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
         let is_read = news.links || is_due || self.known.as_ref().is_some_and(is_left);
         if !is_known || is_due {
@@ -163,8 +163,8 @@ impl LiveRouter {
         if !is_known || is_new || is_read {
             touched.extend(self.connect(order, node, is_read)?);
         }
-        // Discard the notifications of our own changes. A foreign change at that moment is read within a
-        // minute.
+        // Discard the notifications of our own changes. If that hides another program's change, the periodic
+        // reread finds it within a minute.
         self.watch.news();
         touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
         if !order.shared.is_empty() {
@@ -178,8 +178,8 @@ impl LiveRouter {
     /// Applies the desired firewall rules, and returns whether another program had changed them.
     fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
         let wanted = rules::router::rules(order, self.mtu(order, node));
-        // Connections that came through the other node have conntrack entries here that would conflict with
-        // new ones.
+        // Check whether another node may have been forwarding this router's ports. Connections that came
+        // through that node have conntrack entries here, which would conflict with new ones.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
         let moved = moved(self.order.as_ref().map_or(&order.floating, |old| &old.floating), &order.floating);
         let kept = &mut self.rules;
@@ -217,7 +217,7 @@ impl LiveRouter {
             if self.inside(|| seen::vanished(&taps))?.is_empty() {
                 return Err(error);
             }
-            // A veth vanished with its sandbox meanwhile. Nothing is known now, so the next attempt reads what is left.
+            // The steps failed because a veth vanished with its sandbox. Reread the links and try again.
             return self.connect(order, node, true).map(|_| repairs);
         }
         self.known = Some(wanted.beside_ports_of(&seen));
@@ -239,7 +239,8 @@ impl LiveRouter {
         inside(self.number, &self.namespace, || dnsmasq.ensure(&files, listener))
     }
 
-    /// Announces bridged guests that are new here. The node's end of the link has to be connected.
+    /// Sends gratuitous ARP for bridged guests that are new on this node. The router's link to the LAN must
+    /// already be connected to the uplink.
     pub(crate) fn announce(&mut self) -> Result<(), NetworkError> {
         let bridged = self.order.as_ref().filter(|order| order.lan.is_some());
         let Some((order, known)) = bridged.zip(self.known.as_ref()) else { return Ok(()) };
@@ -276,10 +277,11 @@ impl LiveRouter {
         let step = match (is_home, is_here) {
             (true, false) => return Ok(()),
             (false, true) => format!("link set dev {tap} netns {home}"),
-            // No process has this tap open: its guest is about to be started.
+            // Both namespaces have a tap of this name. Delete the router's, which no process has open,
+            // because its guest is about to be started.
             (true, true) => format!("link del dev {tap}"),
             (false, false) => {
-                // Create the tap as QEMU opens it for a virtio NIC.
+                // Create the tap with the flags that QEMU uses for a virtio NIC.
                 let words = ["tuntap", "add", "dev", tap, "mode", "tap", "vnet_hdr"];
                 return tools::run("ip", &words, "").map(drop);
             }

@@ -151,7 +151,7 @@ impl RuleRow {
     }
 }
 
-/// A proxy entry, which has the form of a neighbour without a hardware address.
+/// A proxy ARP entry, which `ip` lists as a neighbour without a hardware address.
 #[derive(Debug, Deserialize)]
 struct ProxyRow {
     dst: IpAddr,
@@ -221,7 +221,7 @@ pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links
     for row in of_ipv4.into_iter().chain(of_ipv6.into_iter().filter(is_static)) {
         let of_entrance = ENTRANCE_TABLE.to_string();
         let key = match &row.table {
-            // `ip` prints a single address without its prefix.
+            // `ip` prints a single address without its prefix length.
             None if is_static(&row) => match row.dst.parse::<IpRange>() {
                 Ok(range) => format!("{range} metric {STATIC_METRIC}"),
                 Err(_) => continue,
@@ -238,7 +238,7 @@ pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links
         }
     }
     seen.forwarding = forwarding(&read("bridge", &["fdb", "show"])?);
-    // A veth vanishes with its sandbox, also between two of the readings above.
+    // Forget the veths that have vanished with their sandboxes while the tables above were being read.
     for port in vanished(&seen.ports())? {
         seen.forget(&port);
     }
@@ -257,7 +257,7 @@ pub(crate) fn ours(
             row.as_link(tunnels.get(row.name()).map_or_else(|| row.kind(router), |it| Kind::Tunnel(*it)));
         match link.kind {
             Kind::Foreign => continue,
-            // Addresses that another program gave the link are not ours.
+            // Ignore a VLAN's addresses, which only another program can have assigned.
             Kind::Vlan { .. } => {}
             Kind::Bridge | Kind::Tunnel(_) | Kind::Transit { .. } | Kind::Lan(_) | Kind::Port => {
                 seen.addresses.extend(row.addresses().map(|(address, prefix)| {
@@ -376,8 +376,8 @@ impl LinkRow {
     }
 }
 
-/// What the node's namespace has for floating IPs. Proxy entries are read only for `ours`, since other
-/// programs may have their own.
+/// Reads the routes, rules and proxy ARP entries for floating IPs in the node's namespace. Proxy entries are
+/// read only for the addresses in `ours`, since other programs may have their own.
 pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
     let mut ways = Ways { proxies: proxies(ours)?, locals: locals()?, ..Ways::default() };
     for row in read::<RuleRow>("ip", &["-4", "rule", "show"])? {

@@ -11,7 +11,7 @@ use crate::NetworkError;
 pub(crate) const ROUTER: [(&str, &str); 9] = [
     ("ipv4/ip_forward", "1"),
     ("ipv6/conf/all/forwarding", "1"),
-    // Source addresses are filtered at each port instead.
+    // Turn off reverse path filtering, because each port's rules check source addresses instead.
     ("ipv4/conf/all/rp_filter", "0"),
     ("ipv4/conf/default/rp_filter", "0"),
     // Subnets of one segment reach each other through the gateway, and get no redirects.

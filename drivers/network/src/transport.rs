@@ -22,7 +22,7 @@ pub(crate) struct Transport {
     /// reboots.
     ovs_marker: PathBuf,
     wireguard: WireGuard,
-    /// `None` until this process has applied a desired state.
+    /// Whether this node drops unencrypted tunnel traffic. `None` until this process has applied a desired state.
     blocks_clear_text: Option<bool>,
 }
 
@@ -78,8 +78,8 @@ impl Transport {
         TunnelStatus { report, lacks: key.err() }
     }
 
-    /// Turns WireGuard on or off. The node's rules must be in force, because they drop clear text even if
-    /// this fails or there is no key.
+    /// Turns WireGuard on or off. The node's firewall rules must already be loaded, so that unencrypted
+    /// traffic is dropped even if this call fails or there is no key.
     pub(crate) fn encrypt(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let is_on = order.encryption == TunnelEncryption::On;
         self.blocks_clear_text = Some(is_on);
@@ -95,8 +95,8 @@ impl Transport {
         match (&self.ovs, marker.exists()) {
             (Some(_), false) => scp_host::file::write_private(marker, "")
                 .map_err(|error| NetworkError::file(marker, &error))?,
-            // Ignore a failure: an Open vSwitch that is not running holds no port, and its bridge is removed
-            // when it runs again.
+            // Ignore a failure to remove the bridge. An Open vSwitch that is not running does not occupy
+            // VXLAN's UDP port, and the bridge is removed when it runs again.
             (None, true) if ovs::remove_bridge().is_ok() => {
                 fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;
             }
@@ -105,7 +105,7 @@ impl Transport {
         let done =
             self.layer.prepare(&Underlay { members: order.members.clone(), encryption: order.encryption });
         if done.is_err() && self.is_userspace() {
-            // With the userspace back end, only its flows block clear text.
+            // With Open vSwitch's userspace datapath, only its flows block unencrypted traffic, and setting them up has failed.
             self.blocks_clear_text = Some(false);
         }
         done

@@ -67,8 +67,8 @@ pub struct Underlay {
 pub trait TunnelLayer: Debug + Send + Sync {
     /// Which back end this is, or what the server lacks for it.
     fn back_end(&self) -> Result<TunnelBackEnd, Missing>;
-    /// Sets up what all tunnels share, in every round. Returns what another program had changed; tunnels may
-    /// then be damaged too.
+    /// Sets up what all tunnels share, at every reconciliation. Returns what another program had changed;
+    /// tunnels may then be damaged too.
     fn prepare(&self, _underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
         Ok(vec![])
     }
@@ -124,7 +124,8 @@ impl TunnelLayer for Vxlan {
         let rows: Vec<LinkRow> = seen::read("ip", &["-d", "link", "show", "type", "vxlan"])?;
         let tunnels = rows.iter().filter_map(|row| {
             let vxlan = row.vxlan()?;
-            // A device with another port differs from the desired state, and is replaced.
+            // Report no local address for a device with the wrong UDP port, so that it differs from the
+            // desired state and is replaced.
             let local = vxlan.local.or(vxlan.local6).filter(|_| vxlan.port == Some(TUNNEL_PORT));
             let local = local.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             Some((row.name().to_owned(), Tunnel { router, id: vxlan.id.unwrap_or(0), local }))

@@ -50,7 +50,7 @@ impl Found {
         Err(NetworkError::NoUplink { address, interface })
     }
 
-    /// Stops using the VLANs that `error` has left uncreated, and returns the error for one of them.
+    /// Stops using the VLANs that could not be created because of `error`, and returns an error for one of them.
     pub(crate) fn drop_absent_vlans(
         &mut self,
         wanted: &mut Links,

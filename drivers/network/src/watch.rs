@@ -89,7 +89,7 @@ fn matters(mut messages: &[u8]) -> bool {
         if !is_passing {
             return true;
         }
-        // Messages begin at multiples of four.
+        // Netlink messages are aligned to four bytes.
         messages = messages.get(length.next_multiple_of(4).max(HEADER)..).unwrap_or_default();
     }
     false

@@ -44,7 +44,8 @@ pub(crate) struct WireGuard {
     marker: PathBuf,
     key: Option<WireGuardKey>,
     lacked: Option<(Instant, Missing)>,
-    /// This node's key and the peers that were set up last, and how everything was listed afterwards.
+    /// This node's key and the peers that were set up last, with the resulting `listing`, against which later
+    /// changes are detected.
     applied: Option<(WireGuardKey, Peers, String)>,
 }
 
@@ -149,7 +150,7 @@ impl WireGuard {
             Some((key, last, listed)) if !is_touched && key == own && last == *peers => listed,
             Some(_) | None => self.set_up(peers).map(|()| self.listing())?,
         };
-        // Replies take another route than the reverse path filter expects, unless it is loose.
+        // Use loose reverse path filtering, because replies take another route than the strict filter expects.
         settings::ensure(&format!("ipv4/conf/{WIREGUARD}/rp_filter"), "2")?;
         self.applied = Some((own, peers.clone(), listed));
         Ok(is_touched.then(|| "WireGuard's device or routing was changed".to_owned()).into_iter().collect())

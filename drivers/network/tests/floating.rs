@@ -115,7 +115,7 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
     let office = lab.outsider("office", "10.77.0.99/24");
     let of_office = Source::Range(range("10.77.0.99/32"));
     tenants.port_mut("a2").rules = vec![Rule { protocol: Protocol::Any, from: of_office }];
-    // Use each node as the entrance. Node 2 has no guest.
+    // Use each node in turn as the entrance, which answers for the floating IP and forwards its ports. Node 2 has no guest.
     let mut guests = None;
     for entrance in [0, 1, 2, 0] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
@@ -167,7 +167,7 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
     let mut before = 2;
     for entrance in [0, 1, 0, 2, 1, 2] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
-        // The former entrance gets the change last, like a partitioned server.
+        // The node that forwarded the ports before gets the new desired state last, like a partitioned server.
         let other = 3 - entrance - before;
         [entrance, other, before].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
         for stream in &mut streams {
@@ -254,7 +254,7 @@ fn answers_leave_by_the_gateway_of_their_uplink() {
     assert_eq!(guests["a1"].asks(OUTSIDE, 80), None, "that is behind the servers' own gateway");
     assert_eq!(guests["a2"].asks(OUTSIDE, 80).as_deref(), Some("world"));
 
-    // A server that did not forward packets before forwards only those of guests.
+    // On a server where forwarding was off, the driver must enable it only for guests' packets.
     lab.ip(0, "address add 198.51.100.2/24 dev eth1");
     world.ip("route add 198.51.100.0/24 via 10.77.0.11");
     provider.ip("route add 10.77.0.0/24 via 198.51.100.2");

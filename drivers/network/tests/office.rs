@@ -75,7 +75,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // keepalived ends its child, and gives up its address.
+        // Use SIGTERM, so that keepalived stops its child process and releases its address.
         let _ = rustix::process::kill_process(
             rustix::process::Pid::from_child(&self.child),
             rustix::process::Signal::TERM,
@@ -249,7 +249,7 @@ fn the_lan_learns_where_a_bridged_guest_restarted_though_it_sends_nothing() {
     lab.apply(&tenants);
     let old = moved_in(&lab, tenants.port("files"), "");
     is_served(&desk, "10.77.0.20", "files");
-    // Without ARP, only the switch's table finds the guest.
+    // Add a static ARP entry, so that the client reaches the moved guest only if the switch has learned its new location.
     desk.ip(&format!("neigh replace 10.77.0.20 lladdr {} dev eth0", tenants.port("files").mac_text()));
     old.ip("link set eth0 down");
     tenants.port_mut("files").node = 1;
@@ -274,12 +274,13 @@ fn only_the_old_copy_of_a_restarted_guest_loses_the_lan() {
     let new = moved_in(&lab, current.port("files"), "2");
     assert_eq!(lab.apply_to(0, &stale), Vec::<String>::new());
     assert!(!old.pings("10.77.0.99"));
-    // A frame of the old copy would have redirected the switch.
+    // The new VM must still be reachable. Any frame from its old copy would have made the switch send its
+    // traffic to the old node.
     is_served(&desk, "10.77.0.20", "files");
     until("the others are connected", || new.pings("10.77.0.99") && mail.pings("10.77.0.99"));
 }
 
-/// Two ports with `address` as an address pair. Their group allows its members and HTTP.
+/// Two ports with `address` as an allowed address pair. Their security group allows VRRP between them, and HTTP from anywhere.
 fn pair(network: u32, address: &str) -> [Port; 2] {
     let rules = vec![
         Rule { protocol: Protocol::Number(112), from: Source::Group(group(1)) },
@@ -328,7 +329,7 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
     is_served(&guests["near"], "fd53:1::15", "one");
     assert!(guests["near"].dhcp().contains(&"ip=10.0.0.23".into()));
     fail_over(&guests["one"], &guests["two"], "10.0.0.50", |holder| {
-        // A lost announcement would show here: the caches are valid for 15 s or more.
+        // The time limit detects a lost gratuitous ARP, because stale ARP entries stay valid for 15 s or more.
         let mac = tenants.port(holder).mac_text();
         let since = scp_servers::now();
         is_served(&guests["near"], "10.0.0.50", holder);

@@ -73,7 +73,7 @@ fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
         vpn.ip(&format!("address add dev eth0 {address}"));
     }
     for address in ["10.0.0.50", "10.9.0.7", "fd53:9::7"] {
-        // The kernel starts to answer for a new IPv6 address in the background.
+        // Retry, because the kernel takes a moment to start answering for a new IPv6 address.
         until(&format!("vpn answers at {address}"), || app.asks(address, 80).as_deref() == Some("vpn"));
     }
     assert!(!app.pings("10.9.0.7"), "no rule admits a ping");
@@ -82,7 +82,7 @@ fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
         "a reply passes"
     );
     assert!(!vpn.is_heard_as("10.0.0.51", app, "10.0.0.11"), "no pair has this address");
-    // The routes that the driver reads back are those that it wrote.
+    // Only the deleted route must be repaired, which shows that the driver recognises the other routes that it wrote.
     lab.in_router(0, 1, "ip route del 10.9.0.0/16");
     assert_eq!(lab.apply_to(0, &tenants), ["route 10.9.0.0/16 metric 530 was gone"]);
 
@@ -105,9 +105,10 @@ fn a_pair_never_includes_the_gateway_or_the_outside() {
     let guests = lab.guests(&tenants);
     let (app, wide) = (&guests["app"], &guests["wide"]);
     wide.ip("address add fd53:1::60/128 dev eth0 nodad");
-    // The kernel starts to answer for a new IPv6 address in the background.
+    // Retry, because the kernel takes a moment to start answering for a new IPv6 address.
     until("the pair answers", || app.asks("fd53:1::60", 80).as_deref() == Some("wide"));
-    // With this entry the packets leave the guest, whichever address it would put into an ARP request.
+    // Add a static ARP entry, so that the test packets are sent even if the guest's ARP request would be
+    // dropped for its source address.
     wide.ip(&format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text()));
     for (address, is_heard) in [("10.0.0.60", true), ("10.0.0.1", false), ("198.51.100.7", false)] {
         wide.ip(&format!("address add {address}/32 dev eth0"));

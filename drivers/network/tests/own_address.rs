@@ -72,7 +72,8 @@ fn open_connections_survive_moves_between_working_nodes() {
     let listeners = listeners(&lab);
     lab.apply(&held_by(0, &tenants));
     let mut connections = vec![connect(&office, &listeners[0])];
-    // The former holder learns of the move first, or last. The address also returns to nodes that had it.
+    // Move the address several times, also back to earlier holders. `nodes` is the order in which nodes learn
+    // of a move, with the former holder first or last.
     for (holder, nodes) in [(1, [0, 1, 2]), (0, [0, 2, 1]), (2, [2, 0, 1]), (1, [2, 1, 0])] {
         for node in nodes {
             assert!(lab.apply_to(node, &held_by(holder, &tenants)).is_empty());
@@ -83,7 +84,7 @@ fn open_connections_survive_moves_between_working_nodes() {
         assert_eq!((0..3).filter(|node| holds(&lab, *node)).collect::<Vec<_>>(), [holder]);
         connections.push(connect(&office, &listeners[holder]));
     }
-    // The successors have checked the former holders by now.
+    // Wait until the address's new holders are due to check its former holders. The connections must survive that check.
     scp_servers::pause(Duration::from_secs(6));
     lab.apply(&held_by(1, &tenants));
     connections.iter().for_each(exchange);
@@ -169,7 +170,7 @@ fn guests_of_every_node_reach_its_ports_and_nothing_else() {
         for node in [holder, other] {
             assert!(lab.apply_to(node, &held_by(holder, &tenants)).is_empty());
         }
-        // The former holder, n0 in the second round, still serves its own guests.
+        // The former holder, n0 in the second iteration, still serves its own guests.
         for (guest, node) in [(&guests["a"], 0), (&guests["b"], holder), (&lab.server(1), holder)] {
             assert_eq!(guest.asks(ADDRESS, 443), Some(format!("n{node}")), "{} asks", guest.name);
             assert!(guest.pings(ADDRESS));
@@ -204,14 +205,15 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
     lab.apply_to(0, &on_first);
     assert!(!holds(&lab, 0), "after a power cut it asks first");
 
-    // A node whose desired state changes takes the address; the other node's state is now outdated.
+    // Change node 0's desired state, which makes it claim the address. Node 1, whose desired state is then outdated, must yield.
     lab.apply_to(0, &on_second);
     lab.apply_to(0, &on_first);
     until("the old holder gives way", || !holds(&lab, 1));
     lab.apply_to(1, &on_second);
     assert!(holds(&lab, 0) && !holds(&lab, 1));
 
-    // A desired state without the address ends a claim from before the power cut, so the next claim is new.
+    // Applying a desired state without the address erases the node's record of it from before the power cut.
+    // A later assignment then counts as new.
     lab.lose_power(0);
     lab.apply_to(1, &on_second);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "nobody else answers for it");

@@ -148,7 +148,7 @@ fn a_project_has_a_bounded_share_of_the_connection_table_in_each_direction() {
     assert_eq!(outbound.len(), 20);
     assert_eq!(connections(&guests["b"], "10.77.0.99:389").len(), 20, "another project has its own share");
     assert_eq!(connections(&office, "10.77.0.200:389").len(), 20);
-    // Connection counts do not appear as changed rules, and connections within the limit continue.
+    // The changed connection counters must not be reported as changed rules, and connections within the limit must keep working.
     lab.apply(&tenants);
     let (mut first, _) = outside.accept().expect("the guest connected");
     first.set_read_timeout(Some(SOON)).expect("a limit above zero");

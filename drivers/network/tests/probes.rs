@@ -1,4 +1,4 @@
-//! Dead uplinks, foreign firewalls and idle rounds, on real interfaces and packet filters.
+//! Dead uplinks, foreign firewalls and reconciliations without changes, on real interfaces and packet filters.
 
 mod lab;
 
@@ -13,7 +13,7 @@ use scp_model::network::{
 };
 use scp_network::{Blocked, ProbeRound, Probed};
 
-/// Runs rounds on all nodes, and returns the last verdicts of the first node.
+/// Runs rounds of probes on all nodes, and returns the first node's last results.
 fn probe(lab: &Lab, tenants: &Tenants, rounds: usize) -> Probed {
     let servers: Vec<_> = lab.nodes.iter().map(|node| node.address).collect();
     let mut last = Probed::default();
@@ -43,7 +43,7 @@ fn a_firewall_that_blocks_tenants_is_named_until_it_has_the_manuals_rules() {
     let (lab, tenants) = two_guests();
     let (guests, office) = (lab.guests(&tenants), lab.outsider("office", "10.77.0.99/24"));
     let works = || [office.asks("10.77.0.200", 80), guests["b"].asks("10.0.0.11", 80)].map(|it| it.is_some());
-    // Without uplinks the rounds wait for no ARP.
+    // Leave out the uplinks, so that the probes do not wait for ARP replies.
     let blocked = |rounds| probe(&lab, &Tenants { uplinks: vec![], ..tenants.clone() }, rounds).blocked;
     for hook in ["input", "forward"] {
         let rules = "policy drop ; iifname lo accept ; ct state established,related accept ;";
@@ -83,7 +83,7 @@ fn an_uplink_is_dead_after_several_probes_and_its_addresses_are_announced_when_i
     gateway.ip("link set eth0 arp on down");
     until("the carrier is lost", || state(1) == Some(UplinkState::NoCarrier));
 
-    // The announcement of the takeover is lost.
+    // Take the address over while the link is down, so that its gratuitous ARP is lost.
     lab.apply(&Tenants {
         own: Some((0, OwnFloating { address, uplink: 0, ports: [].into() })),
         ..unused.clone()

@@ -54,7 +54,7 @@ fn what_somebody_else_changed_is_repaired_and_told() {
     for (command, told) in broken {
         lab.in_router(0, 1, command);
         if let Some(pid) = command.strip_prefix("kill -9 ") {
-            // A process that is still dying would be reported as one that does not answer.
+            // Wait for dnsmasq to exit, or the driver would report it as unresponsive instead of ended.
             let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
             until("dnsmasq has ended", || stat().is_none_or(|stat| stat.contains(") Z ")));
         }
@@ -109,7 +109,7 @@ fn a_dnsmasq_that_hangs_is_replaced() {
         let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
-    // Release 0.3 writes no record for the supervisor, and leaves a stale one if it restarts dnsmasq after a rollback.
+    // Release 0.3 does not write the supervisor's pid file, and leaves a stale one if it restarts dnsmasq after a rollback.
     let before = ["1", "node"].map(pid);
     let dir = lab.servers.servers[0].path("/run/scp/network/dns").expect("is on");
     std::fs::remove_file(dir.join("1/dnsmasq.pid")).expect("dnsmasq is supervised");
@@ -121,7 +121,7 @@ fn a_dnsmasq_that_hangs_is_replaced() {
         lab.on_server(0, &format!("kill -STOP {hung}"));
         let started = scp_servers::now();
         assert_eq!(lab.apply_to(0, &tenants), [reported]);
-        // The next run starts at most five seconds after the process stopped.
+        // Leave room for the up to five seconds that pass in production between the hang and the next reconciliation.
         assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());
         assert_ne!(pid(of), hung);
         lab.apply(&tenants);

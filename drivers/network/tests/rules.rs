@@ -46,7 +46,7 @@ fn only_what_a_rule_allows_comes_in_and_answers_always_do() {
     }
     assert!(guests["web"].pings("10.0.0.13") && !guests["db"].pings("10.0.0.13"));
 
-    // The members of a group change, and nothing else does.
+    // Change only the members of a security group.
     tenants.port_mut("web").groups = vec![];
     tenants.port_mut("other").groups = vec![1];
     lab.apply(&tenants);

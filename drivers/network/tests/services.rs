@@ -40,7 +40,7 @@ fn dhcp6(guest: &Guest, mac: [u8; 6]) -> Option<Ipv6Addr> {
         let length = socket.recv(&mut answer).ok()?;
         Some(answer[..length].to_vec())
     })?;
-    // Option 5 with 24 bytes begins with the address.
+    // Find option 5 (IA Address) with length 24. Its data begins with the address.
     let at = answer.windows(4).position(|bytes| bytes == [0, 5, 0, 24])?;
     let bytes: [u8; 16] = answer.get(at + 4..at + 20)?.try_into().ok()?;
     Some(bytes.into())
@@ -77,7 +77,7 @@ fn a_guest_gets_its_addresses_its_name_and_the_width_of_its_network() {
     lab.apply(&tenants);
     let told = lab.guest(tenants.port("new")).dhcp();
     assert!(told.contains(&"ip=10.0.0.11".into()), "{told:#?}");
-    // That also holds if the address was unused in between.
+    // An address is also leased to its new port immediately if no port had it in between.
     tenants.ports.pop();
     lab.apply(&tenants);
     tenants.ports.push(Port::new("later", 0, 101, 11));

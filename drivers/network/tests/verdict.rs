@@ -54,7 +54,7 @@ fn rule() -> impl Strategy<Value = Rule> {
     (protocol, source).prop_map(|(protocol, from)| Rule { protocol, from })
 }
 
-/// Rules and groups of a port.
+/// A port's firewall rules and security groups.
 type Wishes = (Vec<Rule>, Vec<u8>);
 
 fn wishes() -> impl Strategy<Value = Vec<Wishes>> {

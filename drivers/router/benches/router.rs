@@ -105,7 +105,7 @@ async fn measure(dir: &Path) -> Result<()> {
         sleep(Duration::from_secs(2)).await;
         let open = router.stats().await?.connections;
         ensure!(open == kept, "{open} idle connections are open instead of {kept}");
-        // The rest of the resident set is the code of `scpd`, which all processes of a node share.
+        // Measure anonymous memory. The rest of the resident set is the code of `scpd`, which all processes of a node share.
         let (value, resident) = (memory_mib(pid, "RssAnon:")?, memory_mib(pid, "VmRSS:")?);
         let met = value <= MEMORY_GOAL_MIB;
         println!(

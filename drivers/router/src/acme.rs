@@ -47,7 +47,7 @@ pub struct Directory {
     pub contact: Option<String>,
     /// PEM: the CAs to trust for the connection to `url`, instead of the system's.
     pub root: Option<String>,
-    /// Binds a new account to a customer of the CA.
+    /// The key for external account binding (EAB), which ties a new account to a customer of the CA.
     pub external_account: Option<MacKey>,
 }
 
@@ -57,7 +57,7 @@ pub struct Account {
     credentials: String,
 }
 
-/// An entry for `Routing::challenges`.
+/// An HTTP-01 challenge, which routers serve from `Routing::challenges`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Challenge {
     pub token: String,
@@ -164,13 +164,14 @@ impl Account {
 const NO_CHALLENGE: Error = Error::Unsupported("this type of challenge for this name");
 
 impl Order {
-    /// The challenge that every router must serve before [`Self::finish`]. `None` if the CA remembers an
-    /// earlier proof for this host.
+    /// The challenge that every router must serve before [`Self::finish`]. `None` if the CA still has a valid
+    /// authorization for this host.
     pub fn challenge(&self) -> Option<&Challenge> {
         self.challenge.as_ref()
     }
 
-    /// Whether the CA would issue without this type of challenge: by a contract, or after a challenge of another type.
+    /// Whether the CA has authorized the host without the requested type of challenge: by a contract, or
+    /// through a challenge of another type.
     pub fn is_preauthorized(&self) -> bool {
         self.is_preauthorized
     }

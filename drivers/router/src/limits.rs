@@ -33,7 +33,8 @@ pub struct Limits {
     pub recheck_interval: Duration,
 }
 
-/// Default for settings from an `scpd` of release 0.3, which can start this program during an upgrade.
+/// The interval used for settings from an `scpd` of release 0.3, which lack the field. Such an `scpd` can
+/// start this program during an upgrade.
 fn default_recheck_interval() -> Duration {
     Duration::from_secs(45)
 }

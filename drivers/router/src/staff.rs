@@ -14,7 +14,7 @@ const SOCKET: &str = "staff.sock";
 /// Connection timeout, which covers a restart of `scpd`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Reply timeout, which is longer than `scpd` waits for the directory.
+/// Timeout for a reply from `scpd`. It is longer than `scpd` itself waits for the user directory.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Binds the socket in the router's run directory. Only root can open it.

@@ -31,7 +31,7 @@ pub struct PoolStats {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendStats {
     pub health: Health,
-    /// Requests, WebSockets and TCP connections of this router's clients.
+    /// Number of requests, WebSockets and TCP connections of this router's clients that are in progress.
     pub active: usize,
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{Bind, Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
 
-/// Script of the first process, which only reaps orphans.
+/// The script that runs as a sandbox's PID 1, and only reaps orphans.
 const FIRST: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
 const PROCESSES_MAX: u64 = 2_000;
 const FILES_MAX: u64 = 16_384;

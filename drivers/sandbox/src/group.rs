@@ -14,7 +14,7 @@ use rustix::process::Pid;
 pub struct Group(Vec<File>);
 
 impl Group {
-    /// The group of a sandbox's first process.
+    /// Opens the control group of the sandbox whose PID 1 is `first`.
     pub fn of(first: Pid) -> io::Result<Self> {
         let open = |name| File::open(format!("/proc/{}/root/sys/fs/cgroup/{name}", first.as_raw_nonzero()));
         // Open each controller now: cgroup v1 has a mount for each, and no path leads to them once the

@@ -114,7 +114,7 @@ impl Sandboxes {
         command
     }
 
-    /// The sandbox's first process, if the sandbox exists.
+    /// The sandbox's first process (its PID 1), if the sandbox exists.
     pub fn find(&self, name: &str) -> Option<Pid> {
         process::find(&self.dir(name).join("pid"))
     }
@@ -137,20 +137,20 @@ impl Sandboxes {
         serde_json::from_slice(&fs::read(self.dir(name).join("config.json")).ok()?).ok()
     }
 
-    /// The root of a sandbox from [`Self::ensure`], if the sandbox is there.
+    /// The root file system of a sandbox that [`Self::ensure`] has created, if the sandbox exists.
     pub fn root_of(&self, name: &str) -> Option<Root> {
         let config = self.config(name)?;
         let usr = config["mounts"].as_array()?.iter().find(|mount| mount["destination"] == "/usr")?;
         Some(Root { tree: Path::new(usr["source"].as_str()?).parent()?.into() })
     }
 
-    /// The roots of all sandboxes that `ensure` has created.
+    /// The root file systems of all sandboxes that `ensure` has created.
     pub fn roots(&self) -> Vec<Root> {
         let entries = fs::read_dir(&self.run).into_iter().flatten().flatten();
         entries.filter_map(|entry| self.root_of(entry.file_name().to_str()?)).collect()
     }
 
-    /// Ensures that the sandbox exists. It contains only what was started in it before.
+    /// Ensures that the sandbox exists, and returns its first process. Starts no program in it, and leaves running ones alone.
     pub async fn ensure(&self, sandbox: &Sandbox) -> io::Result<Pid> {
         self.ensure_with(sandbox, &[], &[]).await
     }
@@ -168,7 +168,8 @@ impl Sandboxes {
         self.replace(&sandbox.name, &config::config(sandbox, &root, binds, writable)?, None).await
     }
 
-    /// Whether runc would start programs in another container than that of `first`. A `runc create` that outlives `scpd` can cause it.
+    /// Whether runc's state for this name refers to a container whose PID 1 is not `first`, so that programs
+    /// would start in the wrong container. A `runc create` that outlives `scpd` can cause that.
     fn has_other_container(&self, name: &str, first: Pid) -> bool {
         let state = fs::read(self.run.join("runc").join(name).join("state.json")).unwrap_or_default();
         let state: serde_json::Value = serde_json::from_slice(&state).unwrap_or_default();
@@ -273,7 +274,7 @@ impl Sandboxes {
         checked(command.kill_on_drop(true)).await
     }
 
-    /// Runs a program in the sandbox that may wait hours for a server.
+    /// Runs a database client in the sandbox. It may wait hours for its server without counting as stalled.
     pub async fn run_client(
         &self,
         name: &str,
@@ -323,7 +324,7 @@ impl Sandboxes {
         pending::wait(&self.dir(name)).await?;
         let pid = self.dir(name).join("pid");
         if let Some(first) = process::find(&pid) {
-            // The sandbox's other processes end with the first.
+            // Killing the sandbox's PID 1 also ends all its other processes.
             let _ = kill_process(first, Signal::KILL);
             let gone = async {
                 while process::find(&pid).is_some() {

@@ -19,7 +19,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// Name suffix of the link to a revision that lacks its engine.
+    /// Name suffix of the symlink to a root file system that was refused because it lacks its database engine.
     pub const REFUSED: &str = ".refused";
 
     /// The packages that are installed on the node.
@@ -27,7 +27,8 @@ impl Root {
         Self { tree: "/".into() }
     }
 
-    /// The node's newest unpacked revision of one of the city's roots. `links` has a link for each name.
+    /// Returns this node's newest unpacked revision of the root file system `name`. The directory `links` has
+    /// a symlink for each name.
     pub fn named(links: &Path, name: &str) -> Option<Self> {
         Some(Self { tree: fs::read_link(links.join(name)).ok()? })
     }

@@ -54,7 +54,8 @@ async fn data_paths_inherit_the_platforms_priority_and_tenants_and_background_to
     assert_eq!(inside.expect("swap is limited").trim(), "0 best-effort: prio 4 100");
     assert!(!groups.unwrap().contains("scp-platform"));
 
-    // An equal share is 2 %. The nice value alone gives 19 %, and other tests may run with the same priority.
+    // Without any priority, the process would get 2 % of the CPU, and with the nice value alone 19 %. It may
+    // get less, because other tests can run with the same priority.
     let percent = cpu_percent_beside_tenants();
     println!("{percent} % of the CPU");
     assert!(percent >= 6);

@@ -71,7 +71,7 @@ impl AppendLock {
         Ok(Self(server))
     }
 
-    /// Renews the lock, and returns when it is lost, as it is in a takeover.
+    /// Keeps renewing the lock, and returns when it is lost, as when the share fails over to another server.
     pub async fn lost(&mut self) {
         while timeout(RENEW_INTERVAL, self.0.read_u8()).await.is_err() && self.0.write_u8(0).await.is_ok() {}
     }

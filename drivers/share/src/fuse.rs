@@ -1,4 +1,4 @@
-//! What the two FUSE processes have in common: how they mount, answer probes, and are ended.
+//! What the two FUSE processes, `share-client` and `share-export`, have in common: how they mount, answer probes, and are ended.
 
 use std::{
     ffi::CString,

@@ -18,7 +18,8 @@ pub async fn nfs(bytes: &[u8]) {
     let _ = (results.change(), results.of_file().map(|it| (it.state_id(), it.conflict())));
 }
 
-/// Passes the bytes through the portal as an initiator's input. It must add none, and pass no WRITE SAME.
+/// Feeds the bytes to the iSCSI portal as an initiator's input. Asserts that the portal adds no bytes, and
+/// forwards no WRITE SAME command.
 pub async fn iscsi(bytes: &[u8]) {
     let mut passed = Vec::new();
     drop(portal::pass_requests(bytes, &mut passed).await);

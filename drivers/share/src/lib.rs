@@ -65,7 +65,7 @@ const LEASE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The program that handles [`run`].
+    /// The executable that is started for this crate's processes. It must pass its arguments to [`run`].
     pub program: PathBuf,
     /// A directory that does not outlive a boot.
     pub run: PathBuf,
@@ -92,8 +92,8 @@ pub enum LocalUse {
     None,
     /// Both local processes and NFS clients use the application's files.
     Also,
-    /// No client uses the application's files, so name changes in its directory need not be durable when they
-    /// return.
+    /// Only local processes use the application's files, so creating, renaming and removing them need not be
+    /// synchronous.
     Only,
 }
 

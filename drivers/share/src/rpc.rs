@@ -56,7 +56,7 @@ type Waiting = Mutex<Option<HashMap<u32, oneshot::Sender<Vec<u8>>>>>;
 pub struct Connection {
     requests: mpsc::UnboundedSender<Vec<u8>>,
     waiting: Arc<Waiting>,
-    /// The changes that the server may still execute, by transaction id.
+    /// The transaction ids of the modifying calls that the server may still execute.
     changes: watch::Sender<HashSet<u32>>,
     task: AbortHandle,
 }
@@ -85,7 +85,7 @@ impl Connection {
         Self { requests, waiting, changes, task: task.abort_handle() }
     }
 
-    /// Fails all calls. Replies are still read, for [`Self::settle`].
+    /// Fails all waiting calls. Replies are still read, so that [`Self::settle`] can tell when the server has finished them.
     pub fn close(&self) {
         lock(&self.waiting).take();
     }
@@ -94,7 +94,7 @@ impl Connection {
         self.changes.borrow().is_empty()
     }
 
-    /// Waits until each change of a closed connection is answered, or the connection has ended.
+    /// After `close`, waits until the server has answered every modifying call, or the connection has ended.
     pub async fn settle(&self) {
         let mut changes = self.changes.subscribe();
         if timeout(SETTLE_TIME, changes.wait_for(HashSet::is_empty)).await.is_err() {
@@ -216,7 +216,7 @@ pub(crate) async fn receive(
             let xid = reply.first_chunk().map(|xid| u32::from_be_bytes(*xid));
             changes.send_if_modified(|changes| xid.is_some_and(|xid| changes.remove(&xid)));
             if let Some(caller) = xid.and_then(|xid| lock(waiting).as_mut()?.remove(&xid)) {
-                // The caller may have been killed.
+                // Ignore the error: the calling process may have been killed.
                 let _ = caller.send(reply);
             }
         }

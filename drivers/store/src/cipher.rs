@@ -31,7 +31,7 @@ impl Cipher {
     /// Identifies the key without revealing it. Never 0.
     pub fn fingerprint(&self) -> u64 {
         let mut sector = [0; SECTOR];
-        // No volume has a sector with this number.
+        // Encrypt zeros with a sector number that no volume has, so that the result matches no stored data.
         self.transform(u64::MAX, &mut sector, |words| self.data.encrypt_blocks_inout(words));
         u64::from_le_bytes(*sector.first_chunk().expect("a sector has eight bytes")) | 1
     }

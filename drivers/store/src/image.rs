@@ -26,7 +26,7 @@ use crate::{
 const PAGE_BLOCKS: u64 = PAGE_ENTRIES as u64;
 /// Maximum number of pages of checksums in memory: 4 MiB for 2 GiB of the image.
 const CACHED_MAX: usize = 1024;
-/// Maximum number of damaged blocks that are listed. A repair covers the whole image.
+/// Maximum number of damaged blocks that are recorded. The list need not be complete, because a repair covers the whole image.
 const LISTED_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ fn checksum(block: &[u8]) -> Entry {
     if is_zero(block) { Entry::UNWRITTEN } else { Entry::of(block) }
 }
 
-/// An image that returns no damaged block once it has checksums.
+/// An image whose reads are verified against checksums, once it has them, so that no damaged block is returned.
 pub struct VerifiedImage {
     data: Box<dyn Disk>,
     checksums: RefCell<Option<Rc<dyn Disk>>>,
@@ -61,7 +61,8 @@ impl VerifiedImage {
         Self { data, checksums: RefCell::default(), pages: RefCell::default(), damaged: RefCell::default() }
     }
 
-    /// Writes an image's checksums to an empty file. This blocks; `pace` gets the length of each piece of data.
+    /// Writes an image's checksums to an empty file. This blocks. `pace` is called with the length of each
+    /// piece of data, so that the caller can limit the rate.
     pub fn write_checksums(image: &File, checksums: &File, pace: fn(u64)) -> io::Result<()> {
         let mut piece = vec![0; PAGE_ENTRIES * BLOCK];
         let mut position = 0;
@@ -131,7 +132,7 @@ impl VerifiedImage {
         let (mut data, expected) = futures::future::join(data, self.expected(blocks.clone())).await;
         let bad: Vec<u64> = match &mut data {
             Ok(data) => {
-                // Direct I/O can return bytes beyond the end of the file.
+                // Zero the buffer beyond the end of the file, where direct I/O can return arbitrary bytes.
                 let end = self.length().saturating_sub(offset).min(data.len() as u64) as usize;
                 data[end..].fill(0);
                 let matches = data.chunks(BLOCK).zip(expected).map(|(bytes, entry)| checksum(bytes) == entry);
@@ -143,7 +144,7 @@ impl VerifiedImage {
         if bad.is_empty() {
             return data;
         }
-        // The fault may be in a cached checksum.
+        // Drop the cached checksums, because the mismatch may be caused by one of them and not by the data.
         self.pages.borrow_mut().clear();
         let room = LISTED_MAX - self.damaged.borrow().len();
         self.damaged.borrow_mut().extend(bad.into_iter().take(room));
@@ -168,7 +169,7 @@ impl Disk for VerifiedImage {
     fn is_hole(&self, bytes: Range<u64>) -> LocalBoxFuture<'_, bool> {
         let blocks = bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES);
         Box::pin(async move {
-            // A hole in place of data is damage, which a read must find.
+            // Report a hole only if the checksums also expect zeros. A hole in place of data is damage, which a read must find.
             self.data.is_hole(bytes).await
                 && (!self.has_checksums()
                     || self.expected(blocks).await.iter().all(|it| *it == Entry::UNWRITTEN))

@@ -20,7 +20,8 @@ pub(crate) const SECTOR: usize = 512;
 pub(crate) const BLOCK: usize = 4096;
 /// The unit of checksums and of copy-on-write.
 pub const BLOCK_BYTES: u64 = BLOCK as u64;
-/// The unit of the dirty map. The first write to a clean part costs a sync; dirty parts are read again after a crash.
+/// The size of a region. Each region has a summary of where its checksums may be outdated (dirty). The first
+/// write to a clean part of a region costs a sync, and dirty parts are read again after a crash.
 pub const REGION_BYTES: u64 = 16 << 20;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"scpstore");
@@ -34,7 +35,8 @@ const SECTOR_NUMBERS: usize = SECTOR / 8 - 1;
 pub(crate) const TABLE_PAGE_REGIONS: usize = SECTOR_NUMBERS * (BLOCK / SECTOR);
 pub(crate) const PAGE_ENTRIES: usize = BLOCK / 8;
 
-/// Identifies the replicas that may decide about the unverified blocks. The store does not interpret the numbers.
+/// Identifies the witnesses: the replicas that may decide the contents of blocks which a crash has left
+/// unverified. The store does not interpret the numbers.
 pub type WitnessRecord = [u64; 12];
 pub const NO_WITNESSES: WitnessRecord = [0; 12];
 
@@ -53,7 +55,8 @@ pub struct Header {
     /// Number of damaged blocks that have been overwritten or have become readable again.
     pub repaired_blocks: u64,
     pub scrub: Scrub,
-    /// See [`Store::record_witnesses`](crate::Store::record_witnesses).
+    /// The replicas that may decide the contents of blocks which a crash has left unverified: see
+    /// [`Store::record_witnesses`](crate::Store::record_witnesses).
     pub witnesses: WitnessRecord,
     /// The number of the file with the durable snapshots, or 0 for none. Release 0.3 writes 0.
     pub snapshot_file: u64,
@@ -97,7 +100,7 @@ impl Header {
             file.read_exact_at(&mut sector, 0)?;
             Self::decode(&sector)
         };
-        // A read that races with the write of a header can return parts of both.
+        // Retry once, because a read that races with a write of the header can return a mix of old and new bytes.
         read().or_else(|_| read())
     }
 
@@ -145,7 +148,7 @@ impl Header {
         })
     }
 
-    /// Whether the format can hold a volume of this shape.
+    /// Checks that the file format can hold a volume with this header's sizes.
     pub(crate) fn validate(&self) -> io::Result<()> {
         let is_valid = self.size_bytes > 0
             && self.size_bytes.is_multiple_of(BLOCK_BYTES)
@@ -164,7 +167,7 @@ impl Header {
         self.region_blocks().div_ceil(REGION_PARTS)
     }
 
-    /// The parts of their region that these blocks touch.
+    /// Returns the indexes of the region's parts (the units of dirty tracking) that these blocks touch.
     pub(crate) fn parts(&self, blocks: &Range<u64>) -> impl Iterator<Item = u8> + use<> {
         let (region, part) = (self.region_blocks(), self.part_blocks());
         let first = blocks.start % region;
@@ -187,7 +190,7 @@ impl Header {
         TABLE_END + region / GROUP_REGIONS * GROUP_REGIONS * (self.entries_bytes() + self.region_bytes)
     }
 
-    /// File offset of a region's entries.
+    /// File offset of a region's entries, which hold the checksum or state of each block.
     pub fn entries_offset(&self, region: u64) -> u64 {
         self.group_offset(region) + region % GROUP_REGIONS * self.entries_bytes()
     }
@@ -245,8 +248,8 @@ impl Summary {
     pub(crate) const EMPTY: Self = Self(0);
     /// A dirty region. Its stored entries say which blocks are unwritten or damaged; checksums may be outdated.
     pub(crate) const DIRTY: Self = Self(1);
-    /// A region of which only the listed parts are dirty, with none listed yet. The high half of the first
-    /// byte counts them, and the other seven bytes are their numbers.
+    /// The summary of a partly dirty region, with an empty list of dirty parts. In such a summary, the high
+    /// four bits of the first byte count the dirty parts, and the other seven bytes hold their indexes.
     pub(crate) const PARTLY_DIRTY: Self = Self(5);
     const IS_CLEAN: u64 = 2;
     const HAS_DAMAGE: u64 = 1;
@@ -275,7 +278,8 @@ impl Summary {
         if other == Self::DIRTY { other } else { self.with_dirty(other.dirty_parts()) }
     }
 
-    /// Returns the summary with these parts marked dirty. An eighth part makes the whole region dirty.
+    /// Returns the summary with these parts marked dirty. It can list only seven parts, so an eighth makes
+    /// the whole region dirty.
     pub(crate) fn with_dirty(self, parts: impl Iterator<Item = u8>) -> Self {
         let add = |summary: Self, part: u8| match summary.dirty_parts().count() {
             _ if summary.is_dirty_at(part) => summary,
@@ -336,18 +340,20 @@ pub(crate) struct Entry(pub(crate) u64);
 impl Entry {
     /// A block that reads from the image, or as zeros beyond the image.
     pub(crate) const UNWRITTEN: Self = Self(0);
-    /// Zeros in place of the image's block.
+    /// A block that reads as zeros, whatever the image has at its offset.
     pub(crate) const ZERO: Self = Self(4);
     /// A damaged block whose checksum is unknown: its entry was damaged too, or a part of it was overwritten.
     pub(crate) const LOST: Self = Self(8 | Self::IS_DAMAGED);
-    /// A block that recovery found [lost](Self::LOST), and that has not been written since. A witness can replace it.
+    /// A block that crash recovery found [lost](Self::LOST), and that has not been written since. The copy on
+    /// a witness, a replica that is trusted for such blocks, can replace it.
     pub(crate) const LOST_AT_CRASH: Self = Self(20 | Self::IS_DAMAGED);
     /// Stands for the image's block when replicas are compared, because on another replica
     /// [`Self::UNWRITTEN`] may mean zeros. Never stored.
     pub(crate) const IMAGE: Self = Self(Self::IS_DATA);
     const IS_DAMAGED: u64 = 1;
     const IS_DATA: u64 = 2;
-    /// Entries of unverified zero blocks. Other unverified entries are checksums with both flag bits clear.
+    /// This constant and the next are the entries of zero blocks that a crash has left unverified. Other
+    /// unverified entries are checksums with both flag bits clear.
     const UNVERIFIED_ZERO: Self = Self(12);
     const UNVERIFIED_HOLE: Self = Self(16);
 
@@ -368,7 +374,7 @@ impl Entry {
         self.is_damaged() && !self.is_data()
     }
 
-    /// Whether a witness's version may replace the block.
+    /// Whether a crash has left the block unverified or lost, so that the copy on a trusted replica (a witness) may replace it.
     pub(crate) fn is_replaceable(self) -> bool {
         self.is_unverified() || self == Self::LOST_AT_CRASH
     }

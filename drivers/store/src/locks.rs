@@ -21,7 +21,7 @@ struct Request {
 
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// Granted and waiting requests. There are as many as operations in flight.
+    /// Granted and waiting lock requests, one for each operation in flight.
     queue: RefCell<Vec<Request>>,
     last: Cell<u64>,
     released: Notify,

@@ -7,8 +7,8 @@ use crate::{
     layout::{BLOCK, BLOCK_BYTES, Entry, Summary, table_offset},
 };
 
-/// Number of equal bytes that shows a block to be plain text. Ciphertext has about 16 of each byte value in a
-/// block, and the chance of this many is below 10^-60.
+/// A block counts as plain text if one byte value occurs this often. In a block of ciphertext each value
+/// occurs about 16 times, and the chance of this many is below 10^-60.
 const REPETITIONS_MIN: u16 = 128;
 
 /// A file whose header is damaged.
@@ -25,7 +25,8 @@ fn table_page(file: &File, page: usize) -> io::Result<Vec<Option<Summary>>> {
 }
 
 impl Header {
-    /// Whether a whole page of the region table has foreign contents. Whatever wrote them may have destroyed data too.
+    /// Whether all sectors of some page of the region table fail their checksums. Whatever overwrote that
+    /// page may have destroyed data too.
     pub fn has_overwritten_table(&self, file: &File) -> bool {
         (0..self.table_pages())
             .any(|page| table_page(file, page).is_ok_and(|page| page.iter().all(Option::is_none)))
@@ -61,7 +62,7 @@ impl<'a> Remains<'a> {
                     continue;
                 }
                 has_data = true;
-                // Torn or damaged ciphertext has structure too, but does not match its checksum.
+                // Require a matching checksum, because torn or damaged ciphertext can look like plain text too.
                 if Entry::of(&block) == entry && has_structure(&block) {
                     return Some(false);
                 }

@@ -55,7 +55,7 @@ struct Digests {
 
 /// The contents of a replica at one moment.
 pub struct Snapshot {
-    /// The store of saved data, which uses the replica's key.
+    /// Holds the old contents of the chunks that have changed since the snapshot. It uses the replica's key.
     saved: Store,
     chunks: RefCell<Chunks>,
     /// Digests by region, from before the region's first change.
@@ -71,7 +71,8 @@ impl Snapshot {
 
     async fn save_digests(&self, store: &Store, bytes: &Range<u64>) -> io::Result<()> {
         let unit = store.header().region_bytes;
-        // After the store has grown, a write beyond the snapshot's end can change the digest of its last region.
+        // Round the snapshot's end up to a whole region. After the store has grown, a write beyond that end
+        // can still change the digest of the last region.
         for index in bytes.start / unit..bytes.end.min(self.size_bytes()).div_ceil(unit) {
             if self.is_valid.get() && !self.digests.borrow().contains_key(&index) {
                 let (region, segments) =
@@ -120,12 +121,14 @@ impl Snapshot {
 
     /// [`Store::region_digest`] at the snapshot's instant.
     pub async fn region_digest(&self, store: &Store, index: u64) -> io::Result<u64> {
-        // Query the store first, because a write that overtakes the query will have saved the old digest.
+        // Query the store before the saved digests. If a concurrent write changes the region, it has saved
+        // the old digest by then.
         let live = store.region_digest(index).await?;
         self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.region))
     }
 
-    /// The digests of a region's segments at the snapshot's instant. 0 stands for zeros. They do not identify the image.
+    /// The digests of a region's segments at the snapshot's instant. 0 stands for zeros. The digests do not
+    /// show which image is under a clone.
     pub async fn segment_digests(&self, store: &Store, index: u64) -> io::Result<[u64; REGION_SEGMENTS]> {
         let live = store.segment_digests(index).await?;
         self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.segments))
@@ -144,11 +147,11 @@ impl Snapshot {
 
 pub struct Replica {
     store: Store,
-    /// Lock that writes share. A snapshot starts while no write is in flight.
+    /// Each write holds this lock in shared mode, so that a snapshot can start while no write is in flight.
     pub(crate) writes: RwLock<()>,
     pub(crate) durable: Snapshots,
     snapshot: RefCell<Option<Rc<Snapshot>>>,
-    /// Chunks that have changed in the current round, or `None` if changes are not tracked.
+    /// Chunks that have changed since the last `next_round`, or `None` if changes are not tracked.
     changing: RefCell<Option<Chunks>>,
     changed: RefCell<Chunks>,
 }
@@ -171,7 +174,8 @@ impl Replica {
     }
 
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
-        // A repair bypasses the snapshots: they could not save the damaged block, and need the repaired one.
+        // A write that repairs a damaged block skips the snapshots' copy-on-write. The damaged block could
+        // not be saved, and the snapshots need the repaired data too.
         if (self.snapshot().is_some() || self.has_snapshot_file())
             && self.store.is_repair(offset, &data).await
         {
@@ -201,13 +205,13 @@ impl Replica {
         self.change(bytes.clone(), Change::Zero, self.store.zero(bytes)).await
     }
 
-    /// See [`Store::expect`].
+    /// Marks a block as damaged unless it has this checksum, for a resync that cannot copy the block. See [`Store::expect`].
     pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
         self.change(offset..offset.saturating_add(1), Change::Write, self.store.expect(offset, checksum))
             .await
     }
 
-    /// See [`Store::replace`].
+    /// Overwrites a block only if it is still unverified or lost after a crash. See [`Store::replace`].
     pub async fn replace(&self, offset: u64, data: Buffer) -> io::Result<()> {
         self.change(offset..offset.saturating_add(1), Change::Write, self.store.replace(offset, data)).await
     }
@@ -228,7 +232,7 @@ impl Replica {
             Box::pin(self.save_for_snapshots(&bytes, kind)).await?;
         }
         let result = change.await;
-        // Record the change after the write, because a reader of this round's changes must find the new data.
+        // Record the change only after the write, so that whoever sees the chunk as changed also reads the new data.
         if let Some(changing) = self.changing.borrow_mut().as_mut() {
             let within = bytes.start..bytes.end.min(self.store.header().size_bytes);
             chunks(&within).for_each(|chunk| changing.insert(chunk));
@@ -279,7 +283,7 @@ impl Replica {
         self.changed.take();
     }
 
-    /// Whether the chunk at this offset was changed in the previous round.
+    /// Whether the chunk at this offset was changed between the last two calls of `next_round`.
     pub fn has_changed(&self, offset: u64) -> bool {
         self.changed.borrow().contains(offset / CHUNK_BYTES)
     }

@@ -35,7 +35,7 @@ pub trait Connections: Send + Sync + 'static {
     /// Connects the VM's taps, after the hypervisor has opened them and before the guest runs. Idempotent.
     async fn connect(&self, vm: VmId) -> Result<(), DriverError>;
 
-    /// The guest's tracked connections, for [`Self::track`] on the node that it is migrated to.
+    /// Returns the guest's connection tracking (conntrack) entries, for [`Self::track`] on the destination of a migration.
     async fn tracked(&self, _vm: VmId) -> String {
         String::new()
     }

@@ -55,7 +55,7 @@ pub enum ConsoleError {
     Failed { vm: VmId, why: String },
 }
 
-/// A viewer's handle to its hub. The hub ends when the last handle is dropped.
+/// A viewer's handle to the `Hub` that shares a console. The hub ends when the last handle is dropped.
 struct Seat {
     input: mpsc::Sender<Bytes>,
     output: broadcast::Sender<Bytes>,

@@ -237,7 +237,8 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
 fn network_card(xml: &mut Xml, mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> io::Result<()> {
     node(xml, "interface", &[("type", "ethernet")], |xml| {
         leaf(xml, "mac", &[("address", mac)])?;
-        // The tap already exists, and is moved behind its router once it is open.
+        // libvirt must not manage the tap: it already exists, and is attached to the tenant network's router
+        // once QEMU has opened it.
         leaf(xml, "target", &[("dev", tap), ("managed", "no")])?;
         hardware::nic(xml, model, mtu)
     })

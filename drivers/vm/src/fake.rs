@@ -114,7 +114,7 @@ struct Server {
     starts: BTreeMap<VmId, u64>,
     /// Counter that increases whenever the set of running VMs may have changed.
     changes: u64,
-    /// Placements of which a run has ended, for a simulation that checks what is reported about them.
+    /// The placements whose guest has stopped at least once. The simulator checks reports against this set.
     ended: BTreeSet<(VmId, Epoch)>,
 }
 
@@ -210,7 +210,7 @@ impl Engine {
         self.lock().changes
     }
 
-    /// Whether a run of the VM under this epoch ever came to its end.
+    /// Whether the VM's guest has ever stopped under this epoch.
     pub fn has_ended(&self, vm: VmId, epoch: Epoch) -> bool {
         self.lock().ended.contains(&(vm, epoch))
     }

@@ -65,7 +65,7 @@ impl StoreFiles {
     }
 
     fn is_current(&self, kind: StoreKind, store: &FirmwareStore) -> bool {
-        // Accept an original store without a marker file, because release 0.2 wrote none.
+        // Release 0.2 wrote no marker files, so a firmware store that was never reset (serial 0) can be current without one.
         let is_unmarked = store.serial == 0 && (store.contents.0.is_empty() || store.epoch == self.epoch);
         self.marker(kind, store).exists() || (is_unmarked && self.instance.exists())
     }

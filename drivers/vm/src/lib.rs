@@ -73,8 +73,8 @@ pub trait Driver: Send + Sync + 'static {
     /// Returns the facts about everything on this node.
     async fn observe(&self) -> Result<Vec<Fact>, DriverError>;
 
-    /// The engine's own notifications, such as a guest's crash. Can be taken only once. They are hints to
-    /// observe: losing one only costs time.
+    /// Returns the engine's notifications, such as a guest's crash. The receiver can be taken only once.
+    /// Events are only hints: if one is lost, the next observation finds the change.
     fn events(&self) -> Option<mpsc::Receiver<Fact>>;
 }
 

@@ -10,13 +10,13 @@ use scp_model::{Digest, Epoch, Fact, Timestamp, VmId, fact::RunState};
 pub const NAMESPACE: &str = "urn:scp:vm:1";
 /// The XML namespace prefix.
 pub const PREFIX: &str = "scp";
-/// The attribute of [`Record::is_migrated`].
+/// Name of the XML attribute that stores [`Record::is_migrated`].
 pub const MIGRATED: &str = "migrated";
 /// Maximum size of a record, which is one element of about 300 bytes.
 const RECORD_BYTES_MAX: usize = 4 << 10;
 
-/// The instance's last ordered power state. It distinguishes a stop that we ordered from one that just
-/// happened.
+/// The power state that was last requested for the instance. It distinguishes a requested stop from a crash
+/// or a shutdown by the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Power {
     Running,
@@ -41,7 +41,7 @@ pub struct Record {
     pub definition: Digest,
     /// The fingerprint of the guest's CPU model.
     pub cpu: Option<u64>,
-    /// The guest was started on another node.
+    /// Whether the guest was live-migrated here from another node.
     pub is_migrated: bool,
 }
 

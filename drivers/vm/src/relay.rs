@@ -76,7 +76,7 @@ impl Directory {
         self.0.join("libvirt")
     }
 
-    /// The guest's tracked connections, as the source has sent them.
+    /// Path of the file with the guest's conntrack entries, as received from the source node.
     pub fn connections(&self) -> PathBuf {
         self.0.join("connections")
     }
@@ -99,12 +99,12 @@ impl Directory {
         self.offer().exists()
     }
 
-    /// Withdraws the offer, if there is one.
+    /// Removes the migration's directory, if it exists, which withdraws the destination's [`Offer`].
     pub fn remove(&self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 
-    /// The offer, if it is for this node.
+    /// Returns the destination's [`Offer`], if it names `node` as the migration's source.
     fn offer_for(&self, node: NodeId) -> io::Result<Offer> {
         let offer =
             fs::read(self.offer()).ok().and_then(|bytes| serde_json::from_slice::<Offer>(&bytes).ok());
@@ -180,7 +180,7 @@ impl Peer {
         Ok(serde_json::from_slice(&read_all(&mut self.open("offer").await?).await?)?)
     }
 
-    /// Sends the guest's tracked connections, and returns when the destination has stored them.
+    /// Sends the guest's conntrack entries, and returns when the destination has stored them.
     pub async fn send_connections(&self, connections: &str) -> io::Result<()> {
         let mut stream = self.open("connections").await?;
         stream.write_all(connections.as_bytes()).await?;

@@ -61,7 +61,8 @@ impl Drivers {
             return Ok(());
         }
         for digest in digests {
-            // An irreparable image is removed, but the VM's own link to it remains.
+            // A missing base file may have been removed as irreparable. Do not start the VM, whose own hard
+            // link would still lead to the damaged data.
             if !self.images.bases().join(format!("{digest}.img")).exists() {
                 return Err(DriverError::retryable("starting a VM", "its image must be fetched again"));
             }
@@ -82,8 +83,8 @@ impl Driver for Drivers {
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await,
             OpSubject::Unit(Unit::Replica(_) | Unit::Head(_)) => self.volumes.carry_out(op).await,
             OpSubject::Disk(_) => {
-                // Send a disk op to the database driver too, because the scheduler does not place backups and
-                // so has not moved them.
+                // Send a disk op to the database driver too, because the disk may still hold database
+                // backups. The scheduler does not place those, so it has not moved them off the disk.
                 self.databases.carry_out(op).await?;
                 self.volumes.carry_out(op).await
             }
@@ -130,7 +131,7 @@ impl Driver for Drivers {
     }
 }
 
-/// Stands in for the other drivers on a server that runs no VMs, and so nothing else either.
+/// A placeholder for the volume, database and application drivers on a server that runs no workloads.
 struct Nothing;
 
 #[async_trait]

@@ -326,7 +326,7 @@ async fn the_scrub_removes_what_rotted_and_the_next_order_mends_it() {
     assert_eq!(images.observe().await, Ok(vec![]), "a damaged image is not reported as held");
     assert_eq!(images.carry_out(&ensure(&content, &[1])).await, Ok(vec![HELD]));
     assert_eq!(peers.served().len(), before + 1, "only what was missing was fetched");
-    // A base file that rots is put together again from its chunks.
+    // A corrupted base file is rebuilt from its chunks.
     let path = base(&images, &content);
     let mut bytes = fs::read(&path).expect("reads");
     bytes[99] ^= 1;
@@ -421,7 +421,8 @@ async fn the_chunks_and_all_base_files_of_a_removed_image_are_overwritten() {
     let dir = tempfile::tempdir().expect("a directory");
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
     let mut handles = Vec::new();
-    // The second upload replaces the base file. A handle retains the blocks, and does not count as a reader.
+    // Upload twice, so that the base file is also replaced once. `O_PATH` handles let us inspect the files
+    // after removal, without making the shredder consider them in use.
     for _ in 0..2 {
         take(&images, &disk(0)).await.expect("a disk");
         let files = [files_under(&images.bases()), files_under(&images.dir().join("chunks"))].concat();

@@ -52,7 +52,7 @@ struct RealWorld {
     clock: Clock,
 }
 
-/// A clock that always moves: what was started later has a later time.
+/// A strictly increasing clock, so that a later start always has a later timestamp.
 fn clock() -> Clock {
     let ticks = AtomicU64::new(1_000);
     Arc::new(move || Timestamp(ticks.fetch_add(1, Ordering::Relaxed)))

@@ -52,7 +52,7 @@ const SIZE_MIB: u64 = 256;
 const TURNS: usize = 3;
 const RUN_S: u64 = 2;
 const SIDES: [&str; 4] = ["ours", "qcow2", "ceph", "file"];
-/// Name, `fio`'s options, the side that ours is divided by, and the goal.
+/// The workloads: name, `fio`'s options, the baseline to compare with, and the goal for the ratio of our rate to the baseline's.
 const LOADS: [(&str, &str, &str, Option<f64>); 5] = [
     ("synced_4k_depth_1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1", "ceph", None),
     ("synced_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16 --fsync=1", "ceph", Some(10.0)),
@@ -115,7 +115,7 @@ impl gate::Others for NothingElse {
 }
 
 fn main() -> Result<()> {
-    // This program is head, gate and replica, too.
+    // The driver also starts this executable as the head, the gateway and the replica processes.
     let arguments: Vec<String> = env::args().skip(1).collect();
     if let Some(ended) = scp_volume::run(&arguments, |_| Box::new(NothingElse)) {
         return Ok(ended?);
@@ -153,7 +153,7 @@ fn enter() -> Result<()> {
     }
 }
 
-/// What `fio` writes to.
+/// A benchmark target that `fio` writes to: our volume, or a baseline.
 struct Side {
     options: String,
     pid_files: Vec<PathBuf>,
@@ -305,7 +305,7 @@ fn measure_snapshots(runtime: &Runtime, nodes: &[Node; 2], ours: &Side, dir: &Pa
     let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
     let peers: Vec<_> = nodes.iter().map(|node| (node.config.me, node.config.gate.ip())).collect();
     for (id, (name, load, ..)) in (1..).zip(LOADS).filter(|(_, load)| load.0.contains(&wanted)) {
-        // At most one pass, so that no run of the sequence writes a chunk twice.
+        // Make at most one pass over the volume per run, so that a sequential load writes no chunk twice.
         let rate = || run_fio(ours, &format!("{load} --runtime={RUN_S}"), dir).map(|result| result.0.round());
         let (without, started) = (rate()?, Instant::now());
         runtime.block_on(

@@ -67,7 +67,7 @@ pub struct Copies {
     pub native: Native,
 }
 
-/// An exclusive lock on a replica's process, taken by the gateway and by the code that creates it.
+/// An exclusive file lock for controlling a replica's process. Both the gateway and the code that creates the replica take it.
 pub struct Turn(#[allow(dead_code, reason = "it is held until it is dropped")] fs::File);
 
 impl Turn {
@@ -87,14 +87,14 @@ fn export(epoch: Epoch) -> String {
     epoch.0.to_string()
 }
 
-/// The head that the replica currently serves, according to its file.
+/// Returns the head that may currently write to the replica, as recorded in the file `serves`.
 pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
     let text = fs::read_to_string(paths.running(volume).join("serves")).ok()?;
     let (epoch, node) = text.trim().split_once(' ')?;
     Some(Serves { epoch: Epoch(epoch.parse().ok()?), node: node.parse().ok()? })
 }
 
-/// Disconnects all heads, then serves the given one. The caller holds a [`Turn`].
+/// Disconnects all heads, then serves the given one. The caller holds the replica's lock ([`Turn`]).
 pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> io::Result<()> {
     let note = |head: Serves| {
         scp_host::file::write_private(
@@ -225,7 +225,8 @@ impl Copies {
             _ => disk_error(&doing, &error),
         })?;
         if order.is_dormant {
-            // No head writes, and the last one's acknowledged writes were flushed.
+            // A dormant replica can be stopped safely: no head writes to it, and the last head's acknowledged
+            // writes were flushed.
             let _ = native::request(&self.paths, order.volume, Request::Clean).await;
             return self.stop(order.volume).await.map_err(failed);
         }
@@ -242,7 +243,8 @@ impl Copies {
             if head.epoch > before {
                 record().map_err(failed)?;
             } else if !is_sealed {
-                // Ignore errors here and below: a full disk only postpones adding the checksum.
+                // Rewrite the file only to add its missing checksum. Ignore errors here and below, because on
+                // a full disk that can wait.
                 let _ = record();
             }
         }
@@ -275,7 +277,7 @@ impl Copies {
             native::end_daemon(&self.paths, volume).await?;
         }
         files.repair_stamp(order.required)?;
-        // An earlier `scpd` may have ended before it sent the key.
+        // A running daemon may not have opened its file, if an earlier `scpd` exited before sending it the encryption key.
         let is_open =
             !native::is_serving(&self.paths, volume) || native::status(&self.paths, volume).is_some();
         if process::find(&running.join("copy.pid")).is_some() && is_open && files.verify()?.is_some() {
@@ -311,8 +313,8 @@ impl Copies {
     async fn make(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
         let file = native::file_in(dir);
         if file.try_exists()? {
-            // An earlier release left the file world-readable. Fix that only if needed, because a needless
-            // change would look like a restore.
+            // An earlier release left the file world-readable. Fix that only if needed, because `chmod`
+            // updates the ctime, which makes the file look restored from a backup.
             let is_open = fs::metadata(&file)?.permissions().mode() & 0o077 != 0;
             return if is_open { close_to_others(&file) } else { Ok(()) };
         }
@@ -374,14 +376,14 @@ impl Copies {
     /// Resizes the replica. No head may be served meanwhile.
     async fn resize(&self, order: &EnsureReplica) -> io::Result<()> {
         serve(&self.paths, order.volume, None).await?;
-        // A snapshot that is being read fixes the size, so end it. Its reader has to start over.
+        // The replica cannot be resized while a snapshot is being read, so end the snapshot. Its reader has to start over.
         frozen::thaw(&self.paths, order.volume).await?;
         let size_bytes = order.size_mib << 20;
         if native::is_serving(&self.paths, order.volume) {
             native::request(&self.paths, order.volume, Request::Grow { size_bytes }).await?;
         } else {
             let mut monitor = Monitor::open(&self.paths.copy_monitor(order.volume)).await?;
-            // A conversion also fixes the size, so end it too.
+            // A running format conversion also prevents a resize, so end it too.
             end_exports(&mut monitor, native::convert::EXPORT).await?;
             monitor.order("block_resize", json!({ "node-name": NODE, "size": size_bytes })).await?;
         }
@@ -441,7 +443,7 @@ pub fn user() -> Option<(u32, u32)> {
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
-/// The name under which a head of that epoch is served.
+/// The name of the NBD export for the head with this epoch.
 pub fn export_of(epoch: Epoch) -> String {
     export(epoch)
 }

@@ -143,7 +143,7 @@ impl Volumes {
         known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {
         let (disk, seen) = self.disks.add(device, disk, known).await?;
-        // This is only a hint: the next observation reports the disk too.
+        // Ignore a full event queue: the next observation reports the disk too.
         let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });
         Ok((disk, seen))
     }
@@ -393,7 +393,7 @@ impl Volumes {
             Some(_) => orders::close(&self.paths().head_socket(volume)).await,
             None => Err(io::Error::other("it ended before")),
         };
-        // Record the end before the process exits, or the exit would be mistaken for a crash.
+        // Record that the head was stopped before its process exits, or the exit would be mistaken for a crash.
         let note = |ended| self.note_head(volume, LastHead { epoch, ended: Some(ended) });
         let closed = if closed.is_ok() { note(Ended::InOrder).await } else { closed };
         if closed.is_ok() && native::is_hosted(self.paths(), volume) {
@@ -458,7 +458,7 @@ impl Driver for Volumes {
         let volumes = volumes_in(&self.paths().data).map_err(failed)?;
         facts.extend(self.replica_facts(volumes.clone()).await.map_err(failed)?);
         for volume in volumes {
-            // A head that we stopped has left nothing but a record of its epoch.
+            // Do not report a head that we stopped: only the record of its epoch remains.
             if self.last_head(volume).is_some_and(|head| head.ended.is_none()) {
                 facts.extend(self.head_fact(volume).await.map(Fact::Head));
             }

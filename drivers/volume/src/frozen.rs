@@ -33,7 +33,8 @@ pub const EXPORT: &str = "frozen";
 pub(crate) const EXPORT_WITH_DIGESTS: &str = "frozen/digests";
 const FILTER: &str = "filter";
 const SAVED: &str = "saved";
-/// How long a reader waits for unverified blocks to be settled: less than the timeout of a control request.
+/// How long a reader waits for a head to resolve the blocks that a crash has left unverified. It is less than
+/// the timeout of a control request.
 const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
 async fn has(monitor: &mut Monitor, node: &str) -> io::Result<bool> {
@@ -57,7 +58,8 @@ fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
 
 /// Exports the replica's current contents under [`EXPORT`], until [`thaw`].
 pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
-    // Older processes lack this request, and the freeze itself refuses an unsettled replica.
+    // Wait for unverified blocks to be resolved. Ignore errors: older replica processes do not know this
+    // request, and the freeze checks the condition again.
     let _ = native::request(paths, volume, Request::AwaitSettled(SETTLED_WITHIN)).await;
     let _turn = Turn::take(paths, volume).await?;
     if native::is_serving(paths, volume) {
@@ -111,7 +113,8 @@ pub async fn end(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if native::is_serving(paths, volume) { Ok(()) } else { copy::serve(paths, volume, before).await }
 }
 
-/// Thaws under a [`Turn`]. A qcow2 replica serves no head afterwards.
+/// Ends the replica's point-in-time view. The caller holds the replica's lock ([`Turn`]). A qcow2 replica
+/// serves no head afterwards.
 pub(crate) async fn thaw(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if native::is_serving(paths, volume) {
         native::request(paths, volume, Request::Thaw).await?;

@@ -45,7 +45,8 @@ use crate::{
 /// How long a reader waits for a replica that is being created; less than it waits for the gateway's answer.
 const REPLICA_START_MAX: Duration = Duration::from_secs(4);
 const REPLICA_START_POLL: Duration = Duration::from_millis(50);
-/// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
+/// The error for a `freeze` of a replica that is already frozen. Its text is part of the protocol and must
+/// not change, because an old gateway keeps running after `scpd` is upgraded.
 pub const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
 
 /// The startup configuration of the process.
@@ -82,7 +83,7 @@ pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
     let store = store::open(config.paths.clone(), PathBuf::new());
     let gate =
         Arc::new(Gate { config, store, others, me, passing: Mutex::default(), frozen: Mutex::default() });
-    // The readers of frozen replicas were cut off with the previous gateway.
+    // Thaw any replicas that are still frozen: their readers were disconnected when the previous gateway exited.
     for volume in volumes_in(&gate.config.paths.run)? {
         if let Err(error) = gate.store.thaw(volume).await {
             tracing::debug!(%volume, %error, "its copy does not run");
@@ -206,7 +207,7 @@ impl Gate {
                 reply(&mut stream, &answer).await?;
                 match other {
                     Some(other) => gateway::pass_to_other(stream, other).await,
-                    // The client knows why, and will reconnect.
+                    // There is nothing to relay. The requester has the reason in the reply above, and will reconnect.
                     None => Ok(()),
                 }
             }

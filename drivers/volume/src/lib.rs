@@ -69,7 +69,7 @@ async fn return_memory() {
                 fn malloc_trim(kept_bytes: usize) -> std::ffi::c_int;
             }
             libmimalloc_sys::mi_collect(true);
-            // `scpd` takes large blocks from the C library's heap.
+            // Also trim the C library's heap, from which `scpd` allocates large blocks.
             malloc_trim(0);
         }
     }

@@ -33,7 +33,8 @@ pub(crate) struct Greeting {
     pub(crate) witnesses: WitnessRecord,
 }
 
-/// Returns `None` if the gateway does not support marks.
+/// Requests the replica's report of what data it holds. Returns `None` if the gateway is too old to support
+/// marks (numbered flushes).
 pub(crate) async fn request_proof(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     volume: ResourceId,
@@ -53,7 +54,7 @@ pub(crate) async fn request_proof(
     Ok(Some(serde_json::from_str(&line)?))
 }
 
-/// Stores a mark, and returns when it is durable. The replica must have flushed.
+/// Has the replica store a mark (flush number), and returns when that is durable. The replica must already have flushed.
 pub(crate) async fn store(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), mark: Mark) -> io::Result<()> {
     stream.write_all(&mark.flush.to_be_bytes()).await?;
     stream.flush().await?;
@@ -87,7 +88,7 @@ struct Session<'a> {
     paths: &'a Paths,
     volume: ResourceId,
     head: (NodeId, Epoch),
-    /// The storage daemon that the head's flushes reach, as its pid file names it.
+    /// Contents of the replica's pid file, which identify the storage daemon that receives the head's flushes.
     daemon: Vec<u8>,
 }
 

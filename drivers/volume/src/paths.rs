@@ -47,7 +47,7 @@ impl Paths {
         self.volume(volume).join(epoch.0.to_string())
     }
 
-    /// The shredder of unpacked images.
+    /// Returns the shredder that overwrites unpacked images after their removal.
     pub fn shredder(&self) -> Shredder {
         Shredder(self.data.join("shredder"))
     }
@@ -91,7 +91,7 @@ impl Paths {
         self.running(volume).join("head.pid")
     }
 
-    /// This file exists from the start of a planned interruption until the head has reconnected.
+    /// Path of the file that announces a planned interruption of the replica. It exists until the head has reconnected.
     pub fn switching(&self, volume: ResourceId) -> PathBuf {
         self.running(volume).join("switching")
     }

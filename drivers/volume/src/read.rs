@@ -165,7 +165,8 @@ impl FrozenVolume {
         })
     }
 
-    /// Fetches digests. A replica without digests gets random ones, which match nothing and denote no hole.
+    /// Fetches digests. If the replica does not support them, returns random values, so that every range
+    /// counts as changed and none as a hole.
     pub(crate) async fn digests(&self, kind: Kind, region: u64, count: usize) -> io::Result<Vec<u64>> {
         if !self.has_digests {
             return Ok(vec![RandomState::new().hash_one(region).max(1); count]);

@@ -9,7 +9,7 @@ pub(crate) const SEAL_BYTES: usize = 34;
 
 pub(crate) enum Found<T> {
     Sealed(T),
-    /// Written by an earlier release.
+    /// The file has no checksum, because an earlier release wrote it.
     Unsealed(T),
     Missing,
     Damaged,

@@ -44,12 +44,14 @@ const ACCEPTANCE: &str = "acceptance";
 /// Size of a stamp: one sector, overwritten in place. A power cut leaves the old or the new stamp, and a full
 /// disk does not prevent the write.
 const STAMP_BYTES: usize = 512;
-/// Maximum lag of the stamp's own change time behind the time stored in it.
+/// How much later the stamp file's ctime may be than the write time stored in it. A larger gap suggests that
+/// the file was restored.
 const STAMP_LAG: Duration = Duration::from_secs(1);
-/// Maximum lag of the replica's change time behind its stamp. A mark follows each write within about a
-/// second.
+/// How much later the data file's ctime may be than its stamp's write time. The stamp is normally rewritten
+/// within about a second of each write.
 const FILE_LAG: Duration = Duration::from_secs(5);
-/// A change of the replica this long after its stamp cannot be explained by a stalled mark.
+/// If the data file changed this long after its stamp was written, a delayed update of the stamp cannot
+/// explain that, so another program must have changed it.
 const FILE_LAG_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of generations by which a file may be ahead of its stamp. Each file starts at a random
 /// generation, so one that is further ahead is another file.
@@ -65,7 +67,7 @@ struct Stamp {
     /// The file's modification time, which only a restore sets back.
     #[serde(default)]
     modified_at: Option<SystemTime>,
-    /// Another program changed the data under the storage daemon.
+    /// Whether another program changed the data file while the storage daemon had it open.
     #[serde(default)]
     is_overwritten: bool,
     /// Set for a file in the platform's format, whose header then has this generation or a later one.
@@ -76,13 +78,13 @@ struct Stamp {
     key: Option<u64>,
     #[serde(default)]
     image_bytes: Option<u64>,
-    /// Whether a repair could not prove that the file holds the data of its mark.
+    /// Set if, after a repair, it is uncertain whether the data file has all writes up to the stamp's mark (numbered flush).
     #[serde(default)]
     is_doubtful: bool,
 }
 
 impl Stamp {
-    /// Describes a replica's file, and syncs that file.
+    /// Builds the stamp for a replica's data file, and syncs that file.
     fn of(disk: &Path, mark: Mark) -> io::Result<Self> {
         // Read the header before the sync, so that what was read is durable afterwards.
         let header = native::is_native(disk).then(|| native::header_of(disk)).transpose()?;
@@ -114,19 +116,20 @@ fn find_stamp(path: &Path) -> io::Result<Found<Stamp>> {
     sealed::read(path, |text| serde_json::from_str(text).ok())
 }
 
-/// Returns `None` if the stamp is missing or damaged, and so proves nothing.
+/// Reads a stamp file. Returns `None` if it is missing or damaged, because it then proves nothing about the data.
 fn read_stamp(path: &Path) -> io::Result<Option<Stamp>> {
     find_stamp(path).map(Found::value)
 }
 
-/// What the running storage daemon has opened. Lost with a reboot.
+/// A record of the data file that the running storage daemon has opened. It does not survive a reboot.
 #[derive(Debug, Serialize, Deserialize)]
 struct Opened {
     inode: u64,
     proof: Proof,
 }
 
-/// An administrator's decision to use the replica whatever it lacks. It covers the damage up to the next mark, and no later one.
+/// An administrator's decision to use the replica even if it lacks data. It lasts until the replica stores
+/// its next mark (numbered flush), so it does not cover later damage.
 #[derive(Debug, Serialize, Deserialize)]
 struct Acceptance {
     index: u64,
@@ -185,7 +188,8 @@ impl ReplicaFiles {
             if stamp.generation.is_some_and(|generation| !is_stamped(generation)) {
                 return Ok(Some(Defect::Overwritten));
             }
-            // Heads of release 0.2 write without marks. The state has a mark only when none of them is left.
+            // Compare the file's times with the stamp only if every head stores marks (numbered flushes), which update the stamp.
+            // Heads of release 0.2 do not, and the replicated state requires a mark only once none of them is left.
             let is_marked = required > Mark::UNMARKED && stamp.mark > Mark::UNMARKED;
             if stamp.is_overwritten || is_marked && self.was_replaced_alone(&stamp, &file)? {
                 return Ok(Some(Defect::Overwritten));
@@ -194,17 +198,17 @@ impl ReplicaFiles {
         Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
     }
 
-    /// Whether the data file was restored or replaced without its stamp, in which case the stamp's mark
-    /// proves nothing.
+    /// Whether the data file was restored or replaced without its stamp, in which case the stamp says nothing
+    /// about the file's contents.
     fn was_replaced_alone(&self, stamp: &Stamp, file: &fs::Metadata) -> io::Result<bool> {
         let own = fs::metadata(self.stamp_path())?;
-        // A copy of the stamp has a later change time, whether or not it keeps the modification time.
+        // Check that the stamp itself was not restored: a copy has a later ctime, even if its mtime was preserved.
         let is_original =
             own.modified()? == changed_at(&own) && changed_at(&own) <= stamp.written_at + STAMP_LAG;
         let is_set_back =
             stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
-        // Skip the time check for the platform's format, which also writes without a head. Its generation is
-        // better evidence.
+        // Skip the time check for the platform's format, whose daemon also writes to the file without a head,
+        // and so without updating the stamp. The generation in its header is better evidence.
         let is_late = stamp.generation.is_none() && changed_at(file) > stamp.written_at + FILE_LAG_MAX;
         Ok(is_original
             && (stamp.inode != file.ino() || is_late || is_set_back && changed_at(file) > stamp.written_at))
@@ -239,7 +243,8 @@ impl ReplicaFiles {
         if self.has_intact_base()? { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
-    /// Whether the running storage daemon may have read or copied wrong data. The finding is stored, because it outlasts the daemon.
+    /// Whether another program has changed the data file or its base image, so that the running storage daemon may have
+    /// read or copied wrong data. The finding is persisted, because the damage outlasts the daemon.
     fn is_overwritten(&self) -> io::Result<bool> {
         let pid = self.running.join("copy.pid");
         let is_overwritten =
@@ -316,8 +321,8 @@ impl ReplicaFiles {
         write_volatile(&self.running.join("opened"), &Opened { inode, proof })
     }
 
-    /// The proof of a replica whose storage daemon runs, or `None` if its files were deleted, changed or
-    /// replaced meanwhile.
+    /// Returns the proof (the report of what data it holds) of a replica whose storage daemon is running, or
+    /// `None` if its files were deleted, changed or replaced meanwhile.
     pub(crate) fn verify(&self) -> io::Result<Option<Proof>> {
         if self.is_overwritten()? {
             return Ok(None);
@@ -352,10 +357,10 @@ impl ReplicaFiles {
         Ok(if native::is_native(&file) { native::header_of(&file)?.witnesses } else { NO_WITNESSES })
     }
 
-    /// Stores a mark durably. The replica must have flushed, and hold all data up to the mark.
+    /// Durably stores a mark (flush number) in the stamp. The replica must have flushed, and hold all writes before that flush.
     pub(crate) fn store(&self, mark: Mark) -> io::Result<()> {
         let before = self.proof()?.mark;
-        // Never lower the mark: a flush that is repeated after a reconnection may arrive after a later one.
+        // Never lower the stored flush number: a flush that is resent after a reconnection may arrive after a later one.
         let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
         write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)?;
         if let Some(index) = self.acceptance() {
@@ -385,7 +390,7 @@ impl ReplicaFiles {
     }
 }
 
-/// Stamps a new file in `place`, before it gets its name.
+/// Writes the stamp for a new data file in the directory `place`, before that file gets its final name.
 pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
     write_stamp(&place.join(STAMP), file, Mark::EMPTY)
 }
@@ -393,7 +398,8 @@ pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
 fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
     let stamp = Stamp::of(disk, mark)?;
     overwrite(path, &stamp)?;
-    // Rewrite a stamp whose write has stalled, because it would look like a restored one at the next start.
+    // If the write was slow, the stamp's ctime is well after the time stored in it. Write it again, or it
+    // would look restored at the next start.
     if changed_at(&fs::metadata(path)?) > stamp.written_at + STAMP_LAG {
         overwrite(path, &Stamp { written_at: SystemTime::now(), ..stamp })?;
     }
@@ -431,7 +437,7 @@ fn changed_at(file: &fs::Metadata) -> SystemTime {
     UNIX_EPOCH + Duration::new(u64::try_from(file.ctime()).unwrap_or(0), nanoseconds)
 }
 
-/// Returns `None` if the file is missing or unreadable as `T`, and so proves nothing.
+/// Reads a file as `T`. Returns `None` if it is missing or cannot be parsed, because it then proves nothing.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     Ok(found(fs::read(path))?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }

@@ -27,9 +27,9 @@ use crate::{
 /// is frozen also as the read-only export [`frozen::EXPORT`].
 #[async_trait]
 pub trait ReplicaStore: Send + Sync {
-    /// Creates or grows a replica, and serves it to the ordered head only. An earlier head has written its last byte when this
-    /// returns. An order with an older epoch of replica or head is [`DriverError::Fenced`]. A replica that cannot prove the
-    /// required mark is kept and not served; its fact has the defect.
+    /// Creates or grows a replica, and serves it only to the head named in `order`. An earlier head has written its last byte
+    /// when this returns. An outdated replica or head epoch fails with [`DriverError::Fenced`]. A replica that cannot show that
+    /// it has reached the required mark (numbered flush) is kept but not served, and its fact reports the defect.
     async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError>;
     /// Removes the replicas of a volume up to that epoch. A newer one stays, and the result is [`DriverError::Fenced`].
     async fn remove(&self, volume: ResourceId, epoch: Epoch) -> Result<(), DriverError>;

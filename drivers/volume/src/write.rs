@@ -143,16 +143,16 @@ impl VolumeWriter {
     }
 }
 
-/// The number of bytes before the first unit of zeros.
+/// The number of bytes before the first all-zero block of [`SKIP_BYTES`].
 fn data_length(bytes: &[u8]) -> usize {
     bytes.chunks(SKIP_BYTES).position(scp_store::is_zero).map_or(bytes.len(), |units| units * SKIP_BYTES)
 }
 
-/// Also returns the volume's size.
+/// Connects to the head with this epoch. Returns the connection and the volume's size.
 async fn connect(paths: &Paths, volume: ResourceId, head: Epoch) -> io::Result<(UnixStream, u64)> {
     loop {
-        // A head listens once it is ready. The epoch is checked after connecting, so the stream leads to no later head,
-        // and before the handshake, which an earlier head can then no longer answer.
+        // Connect, check the epoch, then do the handshake; a head listens only once it is ready. The check rules out that we
+        // connected to a later head. The handshake rules out an earlier head, which cannot answer once it has been replaced.
         let stream = UnixStream::connect(paths.guest_socket(volume)).await;
         let epoch = orders::ask(&paths.head_socket(volume)).await.ok().map(|said| said.epoch);
         if epoch > Some(head) {

@@ -104,7 +104,7 @@ fn order_on(id: DiskId) -> EnsureReplica {
     }
 }
 
-/// Converts a qcow2 replica. Returns the order for its new format.
+/// Converts a qcow2 replica. Returns the `EnsureReplica` op for its new format.
 async fn convert(copies: &Copies, order: EnsureReplica) -> EnsureReplica {
     let storage = StorageOrder { format: ReplicaFormat::Plain, converts: true, ..StorageOrder::default() };
     let order = EnsureReplica { storage, ..order };

@@ -26,7 +26,7 @@ const SQLITE: &str = "SQLite";
 struct Product {
     name: &'static str,
     engine: Option<Engine>,
-    /// The pattern of the product's use in code or settings.
+    /// A regular expression that finds uses of this database product in code or settings.
     usage: &'static str,
     drivers: &'static str,
 }
@@ -155,7 +155,8 @@ impl Engines {
             let Some(product) = (0..PRODUCTS.len()).find(|product| usage.get(product + 1).is_some()) else {
                 continue;
             };
-            // A large product's optional database backends must not lead to recommending a VM.
+            // Ignore an unsupported database in code that may never run. Large applications ship optional
+            // backends, which must not lead to recommending a VM.
             let is_doubtful =
                 scope.is_optional(source.file) || source.syntax == Syntax::Xml && scope.is_product;
             if PRODUCTS[product].engine.is_some()

@@ -43,7 +43,7 @@ static POSTGRES: LazyLock<Regex> = LazyLock::new(|| {
         r"(?i)^-- PostgreSQL database|\bpg_catalog\.|CREATE EXTENSION|\w (?:big)?serial\b|\b(?:timestamptz|jsonb|bytea|plpgsql)\b|FROM stdin|standard_conforming",
     )
 });
-/// Syntax that is not standard SQL, but too weak to identify the engine.
+/// Matches syntax that is typical of MySQL, but is not enough to identify the engine.
 static MYSQL_SYNTAX: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)`|/\*!|^\s*(?:#|DELIMITER\b)"));
 static ROWS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
@@ -284,7 +284,7 @@ impl Scanner<'_> {
         let mut offset = rows.get_match().end();
         while let Some(start) = statement[offset..].find('(').map(|at| offset + at + 1) {
             let (values, length) = tables::items(&statement[start..]);
-            // This also finds the argument of `MD5()` and the like.
+            // Take the first quoted string in the value, so that the password in `MD5('admin')` and the like is found too.
             let value = values.get(position).and_then(|(_, value)| value.split(['\'', '"']).nth(1));
             self.check_password(&table, value.unwrap_or_default(), || place(start));
             offset = start + length;

@@ -115,7 +115,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     }
 }
 
-/// Reports paths that work only on Windows. A large product has such paths to support installation there.
+/// Reports paths that work only on Windows. A large application is skipped, because it has such paths to
+/// support installation there.
 pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
     if scope.is_product {
         return;

@@ -53,7 +53,7 @@ use crate::{
 /// A package with more source files than this counts as a product: it has features that an installation may
 /// never use.
 const SMALL_FILES_MAX: usize = 150;
-/// In a product, code nested deeper than this many directories counts as a library or a module.
+/// In a large off-the-shelf application, code nested deeper than this many directories counts as a library or a module.
 const CORE_DEPTH_MAX: usize = 1;
 const REFUSED: &str = "a push would refuse the package as it is";
 const BAD_LINK: &str = "this symbolic link leads to nothing inside the package, so it is left out";
@@ -114,7 +114,7 @@ impl Scope<'_> {
         self.is_aside(file) || (self.is_product && is_deep)
     }
 
-    /// Whether a file belongs to a product's plugins or tools.
+    /// Whether a file belongs to the plugins or tools of a large off-the-shelf application.
     fn is_aside(&self, file: &str) -> bool {
         self.is_product && path::parent(file).split('/').any(|part| OPTIONAL_DIRECTORIES.contains(&part))
     }
@@ -161,8 +161,8 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     habits::scheduled_jobs(&scope, &mut settings, &mut findings);
     let database = engines.conclude(&scope, input, &mut settings, &mut findings);
     if verdict::is_persistent(input, &settings, &findings) {
-        // Stating shared directories would make the application disposable. Paths outside it are writable
-        // only if they are listed.
+        // Drop the shared directories, because configuring any would make the application disposable instead
+        // of persistent. List those outside the package as `writable` instead, or they would be read-only.
         let outside = settings.shared.take().into_iter().flatten().filter(|it| it.path.starts_with('/'));
         if settings.runtime != Some(Runtime::Oci.into()) {
             let outside: Vec<String> = outside.map(|it| it.path).collect();
@@ -199,7 +199,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     }
     let refusal = match detect(input.files, input.stated) {
         Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
-        // HTML pages next to program code do not make a static site.
+        // Accept the detection as a static site, unless the HTML pages merely accompany code in a language that has no runtime.
         Ok(found) if main.is_none_or(|it| it.2.is_some() || count(it.0) < count("html")) => return Ok(found),
         Ok(_) => None,
         Err(error) => Some(error),
@@ -227,7 +227,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     Ok(detection)
 }
 
-/// Adopts the findings that a push would print.
+/// Adds the findings of detection, which `app push` would print, to the analysis.
 fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
     let is_about_version =
         |reason: &str| reason.contains("--runtime php7.4") || reason.contains("app analyse");

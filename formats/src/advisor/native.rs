@@ -190,7 +190,8 @@ impl Native {
             };
             if source.is_global_call(offset) {
                 let blocker = lacks_extension(name).at(SourceLine::of(source, offset));
-                // A large product has a file for each backend that it supports, whether it is used or not.
+                // In a large application, a file named after the extension is probably one of several
+                // optional backends, so do not count it as a use.
                 let is_backend = scope.is_product && source.file.to_lowercase().contains(stem(name));
                 if !is_backend && !scope.is_optional(source.file) && !source.is_fallback(offset) {
                     self.count_use(name, SourceLine::of(source, offset));
@@ -239,7 +240,8 @@ impl Native {
         if is_computed {
             self.visit_names(scope, source);
         }
-        // The program's path is often a setting that is named after it.
+        // If commands are built at run time, count any mention of a known program as a use, because its path
+        // often comes from a setting named after it.
         for (name, _) in PROGRAMS.iter().filter(|_| is_computed && !scope.is_optional(source.file)) {
             if let Some(offset) = source.text.find(name) {
                 self.count_use(name, SourceLine::of(source, offset));
@@ -286,7 +288,7 @@ impl Native {
         let blocker = lacks_program(name).at(SourceLine::of(source, offset));
         let is_optional =
             scope.is_optional(source.file) || RUN_GUARD.is_match(before(&source.code, offset, GUARD_BYTES));
-        // Products run many small tools for diagnosis or as a fallback.
+        // Treat these programs as minor in a large application, which runs many small tools only for diagnosis or as a fallback.
         let is_minor = scope.is_product && (package.is_empty() || name == "gs");
         let need = match (is_minor, is_optional) {
             _ if source.is_fallback(offset) => blocker.fallback(),

@@ -2,8 +2,8 @@
 
 /// The categories of article 9 of the GDPR.
 pub(super) const SPECIAL: &str = "special category";
-/// Categories of personal data with their terms. A term matches consecutive whole words of a name, written
-/// together.
+/// Categories of personal data, each with its search terms. A term matches one whole word of a column name,
+/// or several consecutive words concatenated.
 const CATEGORIES: [(&str, &str); 9] = [
     (
         SPECIAL,

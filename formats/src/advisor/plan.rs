@@ -25,7 +25,7 @@ pub struct Plan {
     pub files: Vec<PlanFile>,
     /// Local files to copy, by their names in the directory.
     pub copies: Vec<(String, PathBuf)>,
-    /// The script expects the normalised package under this name.
+    /// The file name under which the generated script expects the normalised package.
     pub package: Option<&'static str>,
 }
 
@@ -47,7 +47,8 @@ impl Plan {
 
 fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
     let (mut settings, mut copies) = (analysis.settings.clone(), Vec::new());
-    // Copy the overlays into the plan's directory, because an `scp.toml` may only name files next to it.
+    // Copy the overlays (local files that are added to the package) into the plan's directory, because an
+    // `scp.toml` may only name files next to it.
     for (number, source) in (1..).zip(settings.overlays.values_mut()) {
         let name = format!("overlay-{number}");
         copies.push((name.clone(), std::mem::replace(source, name.into())));

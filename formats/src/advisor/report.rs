@@ -24,7 +24,7 @@ pub struct Analysis {
     pub unknown: Vec<String>,
     #[serde(skip)]
     pub(super) settings: Settings,
-    /// Debian packages that a VM needs beyond its language's.
+    /// Debian packages that a VM needs in addition to those for the application's language.
     #[serde(skip)]
     pub(super) packages: BTreeSet<String>,
     #[serde(skip)]
@@ -190,7 +190,7 @@ pub struct Observation {
     pub line: Option<usize>,
     /// Number of occurrences. `file` and `line` locate the first.
     pub count: usize,
-    /// The first migration path that the finding leaves possible.
+    /// The most managed migration path that is still possible with this finding.
     pub requires: MigrationPath,
 }
 
@@ -252,7 +252,7 @@ impl Observation {
         Self { severity: Severity::Warning, requires: MigrationPath::Paas, advice, ..self.suspected() }
     }
 
-    /// Downgrades a blocker in code that a test for a feature or a version guards.
+    /// Downgrades a blocker in conditional code, which runs only depending on a feature or version check.
     pub(super) fn fallback(self) -> Self {
         Self {
             advice: "The code tests first whether it needs this, so it is probably unused".to_owned(),
@@ -287,7 +287,7 @@ impl Observation {
 pub(super) struct Findings {
     pub all: Vec<Observation>,
     positions: BTreeMap<String, usize>,
-    /// Findings that do not concern a persistent application.
+    /// Findings that apply only if the application is not persistent.
     pub unless_persistent: Vec<Observation>,
     pub unknown: BTreeSet<String>,
     /// Debian packages that a VM needs.
@@ -347,7 +347,7 @@ pub(super) fn size(mib: u64) -> String {
 /// Capitalises `text` and adds a full stop.
 pub(super) fn sentence(text: &str) -> String {
     let first = text.split(' ').next().unwrap_or_default();
-    // Names from the code keep their case.
+    // Capitalise only a plain lower-case word, so that identifiers from the analysed code keep their case.
     let split = usize::from(!first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()));
     // Add no full stop after a command, because users would paste it too.
     let stop = if text.is_empty() || text.ends_with('.') || text.contains(": scpctl") { "" } else { "." };

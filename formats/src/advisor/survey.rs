@@ -21,7 +21,7 @@ const LETTERS: &str = "áàâãαά=a β=v ç=c γ=g δ=d éèêεέ=e ζ=z θ=t
     úü=u υύϋΰ=y φ=f χ=ch ψ=ps \u{300}\u{301}\u{302}\u{303}\u{308}\u{327}=";
 const DUMPS: [&str; 7] = [".sql", ".sql.gz", ".sql.xz", ".sql.zst", ".sql.zip", ".sql.bz2", ".dump"];
 const DOCUMENTS: [&str; 8] = [".md", ".pdf", ".csv", ".ods", ".odt", ".xlsx", ".docx", ".xls"];
-/// A directory that contains one of these entries is itself an application.
+/// File and directory names that show that a folder is one application, rather than a collection of packages.
 const PARTS: [&str; 14] = [
     "src",
     "public",

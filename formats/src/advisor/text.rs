@@ -25,12 +25,12 @@ fn joined(lines: &[String]) -> String {
 }
 
 impl Analysis {
-    /// The known findings of a severity.
+    /// Returns the findings of this severity, except those that are only suspected.
     pub(super) fn with_severity(&self, severity: Severity) -> Vec<&Observation> {
         self.findings.iter().filter(|it| it.severity == severity && !it.is_suspected).collect()
     }
 
-    /// All findings, below their headings.
+    /// Returns all findings, grouped by section heading.
     pub(super) fn sections(&self) -> [(&'static str, Vec<&Observation>); 4] {
         let mut suspected: Vec<&Observation> = self.findings.iter().filter(|it| it.is_suspected).collect();
         suspected.sort_by_key(|it| it.subject);

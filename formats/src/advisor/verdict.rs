@@ -24,7 +24,7 @@ const DATABASE_MEMBERS: u64 = 3;
 const VM_MEMORY_MIB: u64 = 2 << 10;
 const VM_DISK_MIB: u64 = 20 << 10;
 const VOLUME_REPLICAS: u64 = 2;
-/// Storage factor that allows for indexes, the log and growth.
+/// Bytes of database storage per byte of dump, which allows for indexes, the WAL or binlog, and growth.
 const STORAGE_FOR_EACH_DUMP_BYTE: u64 = 3;
 const REASONS_MAX: usize = 5;
 

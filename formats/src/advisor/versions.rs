@@ -79,8 +79,8 @@ pub(super) fn inspect(
     Some(choice.to_string())
 }
 
-/// Selects the newest runtime version that meets the package's requirement, unless every version that still
-/// gets security updates meets it.
+/// Selects the newest runtime version that meets the package's requirement. No selection is needed if all
+/// versions that still get security updates meet it.
 fn select_version(
     scope: &Scope<'_>,
     runtime: Runtime,

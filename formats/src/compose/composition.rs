@@ -27,7 +27,7 @@ const SOURCE_MARKERS: [&str; 9] = [
     "go.mod",
     "Procfile",
 ];
-/// The key under which the application records `--web`.
+/// The key under which the value of `--web` is saved with the application, for later pushes.
 const WEB_KEY: &str = "web";
 
 #[derive(Debug, Clone, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Composition {
     /// Variables, keyed as `SERVICE/NAME`.
     pub env: BTreeMap<String, String>,
     pub databases: Databases,
-    /// Entries for the application's record of stated settings.
+    /// Settings that are saved with the application, for later pushes.
     pub record: BTreeMap<String, String>,
     pub findings: Vec<Observation>,
 }
@@ -50,8 +50,8 @@ pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
 }
 
 impl Prepared {
-    /// Reads the Compose file if the package is run by one, and then reduces the package to the mounted files. Call it
-    /// before planning or analysing, with the existing application.
+    /// If the package is run by a Compose file, reads that file and reduces the package to the files that its services
+    /// mount. Call it before planning or analysing. `before` is the application as currently deployed, if any.
     pub fn with_compose(mut self, before: Option<&v1::App>) -> Result<Self> {
         let is_present =
             |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
@@ -116,7 +116,8 @@ impl Prepared {
         Ok(())
     }
 
-    /// Reads a file of the project. Ignore files do not hide a local folder's configuration.
+    /// Reads a file of the Compose project. A local folder is read directly, so that ignore rules cannot hide
+    /// a configuration file.
     fn project_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let unreadable = |error: io::Error| Error::unreadable(Path::new(name), &error);
         let file = match &self.folder {

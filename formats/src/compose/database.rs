@@ -90,7 +90,7 @@ impl Service {
         names.iter().find_map(|name| self.env.get(*name).filter(|it| !it.is_empty()))
     }
 
-    /// The database that the image creates, unless it is one of the engine's own.
+    /// The name of the database that the container image creates, unless it is a system database of the engine.
     fn schema(&self, engine: Engine) -> Option<&String> {
         let names = match engine {
             Engine::Postgres => ["POSTGRES_DB", "POSTGRES_USER"],
@@ -132,7 +132,7 @@ impl Service {
             .collect()
     }
 
-    /// Whether another service mounts any of its volumes, or a folder that it writes.
+    /// Whether `other` mounts a volume or folder that this service can write to.
     fn shares_data(&self, other: &v1::AppService) -> bool {
         let mut own = self.spec.mounts.values().filter(|it| !it.read_only && !it.source.is_empty());
         own.any(|own| other.mounts.values().any(|it| it.kind == own.kind && it.source == own.source))
@@ -243,13 +243,14 @@ impl Project {
         Some((form, engine))
     }
 
-    /// Where earlier pushes have put a service's data.
+    /// Returns whether earlier pushes ran this database service as a container or as a managed database, and with which engine.
     fn earlier(&self, name: &str, before: &v1::App) -> Option<(Form, Engine)> {
         if let Some(recorded) = before.stated.get(&format!("database.{name}")) {
             return Form::parse(recorded);
         }
         let (service, program) = (&self.services[name], &before.program);
-        // A push by another API client leaves no record, so infer it from the application.
+        // Other API clients do not record the choice between container and managed database, so infer it from
+        // the deployed application.
         if program.database_hosts.iter().any(|it| it == name) {
             let bound = || before.databases.iter().filter_map(|it| Engine::from_word(&it.engine));
             let engine = bound().find(|it| Some(*it) == service.engine()).or_else(|| bound().next())?;
@@ -289,7 +290,8 @@ impl Project {
         for (variable, value) in &service.env {
             let rest =
                 ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"].iter().find_map(|it| variable.strip_prefix(it));
-            // PostgreSQL reads PGOPTIONS, but not a vendor's PG_PASS.
+            // Skip names that start with `PG_`. PostgreSQL reads variables such as `PGOPTIONS`, but not an
+            // application's own `PG_PASS`.
             let rest = rest.filter(|it| !it.starts_with('_'));
             let is_default = value.is_empty() || *value == engine.port().to_string();
             let is_locale = variable == "LANG" || variable == "TZ" && service.time_zone(engine).is_none();
@@ -336,7 +338,7 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Datab
     let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
     let stock = StockDatabase {
-        // As in the image, the schema's name applies only at creation.
+        // Set the schema's name only if the database does not exist yet, as the official container image does.
         schema: service.schema(engine).filter(|_| !is_bound).cloned(),
         version: service.version(engine).map(str::to_owned),
         extension: service.image().0.ends_with("/postgis").then(|| "postgis".to_owned()),

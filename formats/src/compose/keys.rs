@@ -105,7 +105,7 @@ pub(super) const FILE: Table = &[
 ];
 
 impl Report {
-    /// Reports the keys of a mapping that were not consumed, as `table` prescribes.
+    /// Reports the YAML keys that the parser has not consumed. `table` says whether each is ignored, warned about or refused.
     pub fn remaining(&mut self, keys: Map, table: Table) {
         for (key, node) in keys.into_iter().filter(|it| !it.0.starts_with("x-")) {
             let place = &node.place;

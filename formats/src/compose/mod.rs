@@ -63,9 +63,9 @@ pub struct Service {
     pub env: BTreeMap<String, String>,
     pub ports: Vec<Port>,
     place: Place,
-    /// Dependencies that may be absent.
+    /// The services in `depends_on` that are not required to exist.
     optional: BTreeSet<String>,
-    /// Other services, each with an alias.
+    /// The entries of `links`: another service's name, and its alias.
     links: Vec<(String, String)>,
 }
 
@@ -76,7 +76,7 @@ struct Reader<'a> {
     bytes_left: usize,
     sources: Vec<String>,
     volumes: BTreeSet<String>,
-    /// The stated names of networks, by their keys.
+    /// Maps each key under `networks` to the network's explicit `name`.
     networks: BTreeMap<String, String>,
     /// The files of secrets and configs, by `secrets/NAME` and `configs/NAME`.
     files: BTreeMap<String, String>,

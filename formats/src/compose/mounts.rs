@@ -14,7 +14,7 @@ const BIND: &str = "bind";
 /// The keys that mount single files, with their default directories.
 const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
 
-/// The target, and the mount as the file states it.
+/// A mount as the Compose file declares it, preceded by its path in the container.
 type Stated = (String, AppServiceMount);
 
 fn mount(kind: &str, source: &str) -> AppServiceMount {

@@ -16,7 +16,7 @@ const NOT_HTTP: [u16; 28] = [
 /// only `--web` routes to them.
 const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
 
-/// A range of a service's ports; usually of one.
+/// A port of a service, or a range of ports.
 pub struct Port {
     pub first: u16,
     pub last: u16,

@@ -34,7 +34,7 @@ impl Report {
         self.add(Severity::Note, place, message.as_ref(), "");
     }
 
-    /// Adds a finding. Equal findings are counted, but a refusal is listed for each line.
+    /// Adds a finding. Duplicates only increase a count, except for blockers, which are listed once per source line.
     fn add(&mut self, severity: Severity, place: &Place, message: &str, remedy: &str) {
         let separator = if place.key.is_empty() { "" } else { ": " };
         let message = format!("{}{separator}{message:.600}", place.key);

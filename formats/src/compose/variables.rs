@@ -133,7 +133,8 @@ impl Reader<'_> {
         self.lookup(name, &Scope { place, lower: &[] })
     }
 
-    /// Adds a file's variables to `all`. Its references see the project's variables, then `stated`, then `all`.
+    /// Adds the variables of a dotenv file to `all`. A `$NAME` in a value is looked up in the project's
+    /// variables, then in `stated`, then in `all`.
     pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, all: &mut Variables) {
         let (mut rest, mut place) = (text, Place { file: file.into(), line: 1, key: "".into() });
         while !rest.is_empty() {
@@ -187,8 +188,8 @@ fn closing_brace(text: &str) -> Option<usize> {
     matching.or_else(|| text.rfind('}'))
 }
 
-/// The value at the start of a text, with each literal `$` doubled, and the text after it. `None` if its
-/// quotation is unterminated.
+/// Splits a dotenv value off the start of `text`. Returns the value, with each literal `$` escaped as `$$`,
+/// and the remaining text. Returns `None` if a quote is not closed.
 fn template(text: &str) -> Option<(String, &str)> {
     let text = text.trim_start_matches([' ', '\t']);
     let mut characters = text.chars();

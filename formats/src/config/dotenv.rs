@@ -35,7 +35,8 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
     Ok(parsed)
 }
 
-/// The value without its quotes, its quotation mark, and the lines after it.
+/// Splits a value off the start of `text`. Returns the unquoted value, the quote character if there was one,
+/// and the remaining lines.
 fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'static str> {
     let start = text.trim_start_matches([' ', '\t']);
     let Some(quote) = start.chars().next().filter(|it| ['"', '\''].contains(it)) else {

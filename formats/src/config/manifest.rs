@@ -54,7 +54,7 @@ static VARIABLE: LazyLock<Regex> =
 pub struct ManifestQuery {
     /// The application to select, if the manifest has several.
     pub name: Option<String>,
-    /// The values of `((name))`.
+    /// Values for the manifest's `((name))` placeholders.
     pub vars: BTreeMap<String, String>,
 }
 
@@ -82,7 +82,8 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
         }
         None => Mapping::new(),
     };
-    // Old manifests state defaults at the top. Other keys there usually hold anchors.
+    // Treat top-level keys as defaults for the application, as old manifests expect. Skip unknown keys that
+    // only define a YAML anchor.
     for (key, value) in top {
         let name = key.as_str().unwrap_or_default();
         let holds_anchor = reader.line_of(name).is_some_and(|(_, rest)| rest.starts_with('&'));
@@ -100,7 +101,7 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
     Ok(reader.manifest)
 }
 
-/// Parses a file of `name: value` lines, for `((name))`.
+/// Parses a file of `name: value` lines, which supply the manifest's `((name))` placeholders.
 pub(crate) fn parse_vars(file: &str, text: &str) -> Result<BTreeMap<String, String>> {
     let reader = Reader { file, text, vars: &BTreeMap::new(), manifest: Manifest::default() };
     let pairs = document(text).and_then(|mapping| reader.pairs(&Value::Mapping(mapping)));
@@ -167,7 +168,7 @@ impl Reader<'_> {
         })
     }
 
-    /// The line of a key, if only one states it.
+    /// Returns the line that sets `key`, if there is exactly one.
     fn line_of(&self, key: &str) -> Option<(usize, &str)> {
         let lines: Vec<_> = self.lines_of(key).take(2).collect();
         if lines.len() == 1 { lines.first().copied() } else { None }

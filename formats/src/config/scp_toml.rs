@@ -41,8 +41,8 @@ const KEYS: [&str; 25] = [
     "health_timeout",
     "routes",
 ];
-/// Maps the names that flags and other platforms use to our keys, where they are too different for a spelling
-/// suggestion.
+/// Maps setting names from flags and other platforms to the keys of `scp.toml`. They are suggested for
+/// unknown keys that a spelling check would not match.
 const SYNONYMS: [(&str, &str); 9] = [
     ("db", "databases"),
     ("services", "databases"),
@@ -116,7 +116,8 @@ fn read_key(node: &Node<'_>, settings: &mut Settings) -> Result<()> {
     Ok(())
 }
 
-/// Validates an overlay's source, so that a file from elsewhere cannot upload the user's private files.
+/// Validates the local path of an overlay (a file added to the package), so that an untrusted `scp.toml`
+/// cannot upload the user's private files.
 fn overlay_source(text: &str) -> Checked<std::path::PathBuf> {
     values::entry_path(text).map(Into::into).map_err(|_| {
         format!("{text:?} must be a relative path to a file in the directory of scp.toml, or below it")

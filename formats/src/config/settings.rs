@@ -12,8 +12,8 @@ use scp_model::{
 use super::values;
 use crate::{Error, Overlay, Result, compose::StockDatabase};
 
-/// The settings of a push. `None` and a missing key of a map mean "not stated". An empty command or list
-/// means "none", and so overrides a lower source.
+/// The settings of a push. `None`, or a key missing from a map, means "not specified". An empty command or
+/// list means "none", and so overrides a source of lower priority.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Settings {
     pub name: Option<Name>,
@@ -53,7 +53,7 @@ pub struct Settings {
     pub compose: ComposeOptions,
 }
 
-/// `php`, or `php7.4` for PHP in the root file system of that name.
+/// A runtime with an optional version: `php`, or `php7.4`, which selects the root file system of that name.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RuntimeChoice {
     pub runtime: Runtime,
@@ -66,7 +66,7 @@ pub struct Instances {
     pub max: u32,
 }
 
-/// At least one of `name` and `engine` is set.
+/// One of the application's databases. At least one of `name` and `engine` is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Database {
     /// The database's name. If no engine is set, the database must already exist.
@@ -135,7 +135,7 @@ impl Settings {
         }
     }
 
-    /// Sets the fields of a program that these settings state. A build command sets `needs_build`; nothing clears it.
+    /// Copies the specified settings into `program`. A build command sets `needs_build`, which this function never clears.
     pub fn apply(&self, program: &mut Program) {
         fn set<T>(field: &mut T, stated: Option<T>) {
             if let Some(stated) = stated {
@@ -165,8 +165,8 @@ impl Settings {
         program.needs_build |= program.build_command.is_some();
     }
 
-    /// Calls `keep` with the key of each stated setting that the city records, and removes the setting if that returns false.
-    /// The application itself retains the others, such as its memory and its variables.
+    /// Filters the specified settings that the city records for later pushes: each is removed unless `keep` returns true for its
+    /// key. Settings that the application itself stores, such as its memory and its variables, are not affected.
     pub(crate) fn retain_recorded(&mut self, mut keep: impl FnMut(&str) -> bool) {
         fn one<T>(key: &str, value: &mut Option<T>, keep: &mut impl FnMut(&str) -> bool) {
             value.take_if(|_| !keep(key));
@@ -188,7 +188,7 @@ impl Settings {
         self.php.retain(|name, _| keep(&format!("php.{name}")));
     }
 
-    /// The overlays, for [`crate::Package::write`].
+    /// The local files to add to the package (overlays), in the form that [`crate::Package::write`] takes.
     pub fn overlay_files(&self) -> Vec<Overlay> {
         self.overlays
             .iter()
@@ -227,7 +227,7 @@ impl FromStr for RuntimeChoice {
             )
         };
         match (runtime.ok_or_else(unknown)?, version) {
-            // These spellings name no version series.
+            // Names such as `php` and `php8` do not select a specific version.
             (runtime, "")
             | (runtime @ Runtime::Php, "8")
             | (runtime @ (Runtime::Python | Runtime::Ruby), "3") => Ok(runtime.into()),

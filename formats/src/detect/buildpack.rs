@@ -82,7 +82,7 @@ pub(super) fn php_document_root(index: &Index<'_>) -> Option<String> {
     path::normalise(options["WEBDIR"].as_str()?).ok().filter(|root| index.directories.contains(root))
 }
 
-/// Reads a `Staticfile`. `server` is the runtime, if Apache serves it.
+/// Reads Cloud Foundry's `Staticfile`. `server` is the application's runtime, if that is one that Apache serves.
 fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection) {
     for (line, text) in (1..).zip(index.text(STATICFILE).lines()) {
         // An indented line belongs to the key above it.

@@ -34,7 +34,7 @@ pub(crate) fn admits(constraint: &str, version: Version) -> bool {
     })
 }
 
-/// Whether every version that the constraint names is later than this one's release series.
+/// Whether every version that the constraint names is later than the release series of `version`.
 pub(crate) fn needs_later(constraint: &str, version: Version) -> bool {
     !admits(constraint, version)
         && TERM.captures_iter(constraint).all(|term| {

@@ -41,7 +41,8 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         PHP_TEST.captures_iter(&source.text).filter(|it| !source.is_in_string(it.get_match().start()));
     let guarded = |test: regex::Captures<'_>| {
         let range = guarded_by(source, test.get_match().start())?;
-        // `if (!function_exists('own')) { function own() … }` only prevents a second definition.
+        // `if (!function_exists('own')) { function own() … }` is not fallback code if `own` is the
+        // application's own function: it only prevents a second definition.
         let own = test.get(1).map(|name| name.as_str()).filter(|name| {
             !name.is_empty() && !BUILT_IN.split_whitespace().any(|start| name.starts_with(start))
         });

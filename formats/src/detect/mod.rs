@@ -42,7 +42,8 @@ pub struct Detection {
     /// Dependencies have to be installed.
     pub needs_build: bool,
     pub findings: Vec<Finding>,
-    /// Serving rules without the owner's exceptions, which are a setting.
+    /// The detected rules for serving files. They exclude the user's exceptions (`allow_private`), which are
+    /// part of the settings.
     pub serving: Serving,
     pub(crate) php: php::version::Versions,
     pub(crate) requirement: Option<requirement::Requirement>,
@@ -75,7 +76,7 @@ pub enum Topic {
     Private,
     /// A warning, which changes no setting: the user should act.
     Warning,
-    /// A warning that does not concern a persistent application.
+    /// A warning that applies only to a disposable (not persistent) application.
     DisposableWarning,
 }
 
@@ -115,8 +116,8 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Detects how to run a package. Of `stated` it uses the runtime, the commands, the document root and
-/// Django's settings module, to settle what the files leave open.
+/// Detects how to run a package. Where the files are ambiguous, the user's settings in `stated` decide: the
+/// runtime, the commands, the document root and Django's settings module.
 pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
     let index = Index::new(files);
     let mut found = Detection::default();

@@ -33,7 +33,7 @@ static WRITE_CALL: LazyLock<Regex> = LazyLock::new(|| {
         r#"\b(move_uploaded_file|file_put_contents|mkdir|imagejpeg|imagepng)\s*\(|\bfopen\s*\(.*,\s*['"][wax]"#,
     )
 });
-/// A string that starts with a directory, and what precedes it.
+/// Matches a PHP string that starts with a directory name, and any expression concatenated before it, such as `__DIR__ .`.
 static DIRECTORY: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"(__DIR__\s*\.\s*|__FILE__\s*\)\s*\.\s*|[\w\])]\s*\.\s*)?['"]((?:\.{0,2}/)*[A-Za-z_][\w-]*(?:/[\w-]+)*)(/|['"])"#,
@@ -72,8 +72,8 @@ pub(super) fn inspect(
     written
 }
 
-/// Warns of outdated PHP constructs. Unlike `composer.json`, they never select an old version, because
-/// running without security updates must be the user's decision.
+/// Warns of outdated PHP constructs. Only `composer.json` can select an old PHP version; these constructs
+/// never do, because running without security updates must be the user's decision.
 fn warn_of_version(found: &mut Detection) {
     let (removed_in, advice) = match found.php.need {
         Need::Php74 => (8, "If the application fails, push it with --runtime php7.4"),
@@ -114,7 +114,8 @@ fn product_directories(index: &Index<'_>, root: &str) -> Vec<Written> {
     products.filter_map(written).collect()
 }
 
-/// Directories that a line writes to, and those with a usual name that a line mentions.
+/// Finds the directories that a PHP file writes to, and those that it merely mentions if their names are
+/// typical of writable directories.
 fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<Written> {
     let mut written = Vec::new();
     if !WRITE_CALL.is_match(text) && !USUAL_DIRECTORY.is_match(text) {

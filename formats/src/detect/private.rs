@@ -18,7 +18,8 @@ const NAMES_MAX: usize = 10;
 /// Maximum number of denied files. Each becomes a rule of the web server, and is stored with the release.
 const DENIED_MAX: usize = 100;
 
-/// Reports the private files, and records those that only their content reveals.
+/// Reports the files that must not be served. Those that are recognisable only by content, not by name, are
+/// also added to the deny list.
 pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detection) -> Result<()> {
     let serving: Serving = program.serving.clone().unwrap_or_default();
     let mut directories = served_directories(program);

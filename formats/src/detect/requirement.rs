@@ -27,7 +27,7 @@ static DJANGO_6: LazyLock<Regex> =
 static GEMFILE_RUBY: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(?m)^\s*ruby\s+['"]([^'"]+)['"]"#));
 static NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"[0-9]+(?:\.[0-9]+){0,2}"));
 
-/// A constraint in the notation of Composer, npm and pip, and the file that has it.
+/// A version constraint in the notation of Composer, npm and pip, and the file that declares it.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Requirement {
     pub file: String,

@@ -31,7 +31,7 @@ const USUAL: [&str; 14] = [
 ];
 const USUAL_IF_EMPTY: [&str; 8] =
     ["data", "storage", "documents", "photos", "images", "downloads", "exports", "sessions"];
-/// Below these directories, a folder with a typical name for uploads is part of the code.
+/// Source code directories. A folder below one of them is treated as code, even if its name is typical of upload folders.
 const CODE_DIRECTORIES: [&str; 16] = [
     "src",
     "lib",
@@ -120,7 +120,8 @@ fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
     let is_usual =
         USUAL.contains(&&*name) || (USUAL_IF_EMPTY.contains(&&*name) && is_empty() && !holds_compiled());
     let is_in_code = path::parent(directory).split('/').any(|part| CODE_DIRECTORIES.contains(&part));
-    // Deep in a package, "media" and "files" are usually part of a module.
+    // Accept a deeply nested directory only if it is empty or has "upload" in its name, because a nested
+    // "media" or "files" is usually part of a module.
     let is_near = depth(directory) <= 1 || name.contains("upload") || is_empty();
     (is_usual && is_near && depth(directory) <= DEPTH_MAX && !is_in_code && !is_foreign(directory)).then(
         || Written {

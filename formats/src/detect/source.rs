@@ -38,7 +38,8 @@ impl Syntax {
     }
 }
 
-/// A source file in three versions with identical offsets. Whatever a version omits is replaced by spaces.
+/// A source file in three forms: complete, without comments, and also without strings. Omitted text is
+/// replaced by spaces, so offsets are the same in all three.
 pub(crate) struct Source<'a> {
     pub file: &'a str,
     pub syntax: Syntax,
@@ -111,7 +112,7 @@ impl<'a> Source<'a> {
         self.strings.get(next).is_some_and(|string| string.contains(&offset))
     }
 
-    /// Whether a test for a feature or a version decides if the code at an offset runs.
+    /// Whether the code at this offset is conditional on a feature or version check.
     pub fn is_fallback(&self, offset: usize) -> bool {
         self.fallbacks.get_or_init(|| fallback::ranges(self)).iter().any(|range| range.contains(&offset))
     }

@@ -16,7 +16,7 @@ const SIGNATURE_BYTES: u64 = 262;
 const LAYERS_MAX: usize = 4;
 
 type Result<T> = std::result::Result<T, DumpError>;
-/// Reads SQL without a byte order mark, to its end.
+/// A callback that reads the unpacked SQL to its end. Any byte order mark has already been removed.
 pub type Consumer<'a, T> = &'a mut dyn FnMut(&mut dyn Read) -> Result<T>;
 
 /// Passes the SQL in a file to `consume`. A damaged or truncated container is an error.

@@ -4,7 +4,7 @@ use super::{Action, Report, lexer::Kind, statement::Statement};
 
 const OLD_DATABASE: &str = "left out the old database's name and settings";
 
-/// The omitted features, each with the statements that make it up.
+/// Features that an import leaves out, each with the patterns of its SQL statements.
 const OMITTED: [(&str, &[&str]); 3] = [
     (OLD_DATABASE, &["CREATE|ALTER|DROP DATABASE|SCHEMA", "CREATE OR REPLACE DATABASE|SCHEMA"]),
     (
@@ -175,7 +175,7 @@ fn allow_engine_substitution(statement: &mut Statement, report: &mut Report) {
 }
 
 fn convert_storage(statement: &mut Statement, report: &mut Report) {
-    // Look for table options only after the column list, where the same words could be names.
+    // Look for table options only after the column list, because inside the list the same words could be column names.
     let columns = statement.find("(").filter(|_| statement.starts("CREATE"));
     let options = columns.and_then(|open| statement.closing(open)).unwrap_or(0);
     let query = statement.find("SELECT").unwrap_or(usize::MAX);
@@ -200,7 +200,8 @@ fn remove_qualifiers(statement: &mut Statement, database: &str, report: &mut Rep
     let is_name = |at: &usize| matches!(statement.kind(*at), Some(Kind::Word | Kind::QuotedName));
     let uses = (1..statement.token_count()).filter(is_name).filter(|at| statement.name(*at) == database);
     let (mut qualifiers, bare): (Vec<usize>, Vec<usize>) = uses.partition(|at| statement.is(at + 1, "."));
-    // If a table or an alias has the database's name too, `old.id` can be a column.
+    // If a table or an alias has the same name as the database, `old.id` can refer to a column. In that case,
+    // remove the qualifier only where it certainly names the database.
     qualifiers.retain(|at| {
         let is_certain =
             statement.is(at - 1, "TABLE|EXISTS|INTO|FROM|JOIN|VIEW|REFERENCES") || statement.is(at + 3, ".");

@@ -84,7 +84,7 @@ impl Report {
 pub enum DumpError {
     Read(io::Error),
     Write(io::Error),
-    /// The input ends inside something that starts on this line.
+    /// The input ends in the middle of a construct, such as a statement or a string, that starts on the given line.
     Truncated {
         line: u64,
         inside: &'static str,
@@ -97,7 +97,7 @@ pub enum DumpError {
     TooLong {
         line: u64,
     },
-    /// A client command that dumps do not contain.
+    /// The input has a command for the SQL client that a genuine dump would not contain.
     Command {
         line: u64,
         name: String,
@@ -106,13 +106,13 @@ pub enum DumpError {
     /// The dump has these databases, and the options do not select exactly one of them.
     Databases(Vec<String>),
     SeveralFiles(Vec<String>),
-    /// An unsupported container, and the command that writes its contents to standard output.
+    /// The dump is in an unsupported archive or compression format. Includes the command that unpacks it to standard output.
     Packed {
         format: &'static str,
         unpack: &'static str,
     },
     NoPgRestore(io::Error),
-    /// The message of `pg_restore`.
+    /// `pg_restore` failed with this message.
     Archive(String),
 }
 
@@ -205,8 +205,8 @@ impl Translation<'_> {
                 }
             },
             (Piece::Delimiter, Engine::MariaDb) => {
-                // The client recognises `DELIMITER` only at the start of a line, and the caller may already
-                // have written to the first line.
+                // The `mariadb` client recognises `DELIMITER` only at the start of a line. On line 1, add a
+                // line break, because our caller may already have written SQL there.
                 let start: &[u8] = if line == 1 { b"\nDELIMITER " } else { b"DELIMITER " };
                 self.write(&[start, &self.script.delimiter].concat())?;
             }
@@ -310,8 +310,8 @@ impl Translation<'_> {
         if text.trim_ascii().is_empty() { Ok(()) } else { self.write(&delimiter) }
     }
 
-    /// Passes on the rows of a `COPY`, or skips them if there is no command. A `COPY` without rows is left out, because
-    /// `pg_dump` writes one for each table of an extension, which the owner may not write to.
+    /// Writes a `COPY` command and its rows, or skips the rows if `command` is `None`. A `COPY` without rows is left
+    /// out, because `pg_dump` writes one for each table of an extension, and the importing user may not write to those.
     fn copy(&mut self, mut command: Option<Vec<u8>>, line: u64) -> Result<(), DumpError> {
         let truncated = || DumpError::Truncated { line, inside: "rows of a table" };
         let rest_of_line = self.script.next_line()?.ok_or_else(truncated)?;

@@ -10,7 +10,7 @@ const POSTGIS_SCHEMAS: [&str; 2] = ["topology", "tiger"];
 const MISSING_OBJECT: &str =
     "undefined_table OR undefined_column OR undefined_object OR undefined_function OR invalid_schema_name";
 
-/// The omitted features, each with the statements that make it up.
+/// Features that an import leaves out, each with the patterns of its SQL statements.
 const OMITTED: [(&str, &[&str]); 7] = [
     (
         "left out owners and grants",
@@ -171,7 +171,7 @@ fn omission(statement: &Statement) -> Option<&'static str> {
     let count = statement.token_count();
     let last_action_sets_owner =
         statement.starts("ALTER") && statement.is(count.saturating_sub(3), "OWNER TO ?");
-    // Exclude `RENAME owner TO x` and lists of actions.
+    // Omit only pure ownership changes: not the renaming of a column (`RENAME owner TO x`), nor an `ALTER` with further actions.
     let has_other_action =
         statement.find("RENAME").is_some() || statement.is(count.saturating_sub(4), ", OWNER");
     if last_action_sets_owner && !has_other_action {

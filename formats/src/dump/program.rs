@@ -8,9 +8,9 @@ use scp_model::{database::Engine, root::Software};
 pub const ROOTS: &str = "/run/scp/roots";
 const LOADER: &str = "ld-linux-x86-64.so.2";
 
-/// Returns a command for a PostgreSQL program. Uses this machine's own, unless that is older than `version`
-/// and the machine is a server with the city's root file system for that version. Without a version, the
-/// newest is used.
+/// Returns a command for a PostgreSQL client program. Normally the installed program is used. If that is
+/// older than `version`, and this machine is a server with the city's root file system for that version, the
+/// program is taken from there. Without a version, the newest is used.
 pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
     let is_installed =
         |version: &str| Path::new("/usr/lib/postgresql").join(version).join("bin").join(program).exists();
@@ -31,7 +31,8 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
     Command::new(program)
 }
 
-/// The name of a command's program for messages, also if [`postgres_program`] runs it through a root's loader.
+/// The name of a command's program, for messages. It is correct even if [`postgres_program`] runs the program
+/// through the dynamic loader of another root file system.
 pub fn program_name(command: &Command) -> String {
     let program = Path::new(command.get_program());
     let loaded = command.get_args().nth(2).filter(|_| program.ends_with(LOADER));

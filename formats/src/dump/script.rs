@@ -129,7 +129,8 @@ impl<'a> Script<'a> {
                 let line = &rest[..lexer::line_length(rest)];
                 let argument = line[length..].split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
                 let (argument, length) = (argument.map(<[u8]>::to_vec), line.len());
-                // Adminer also writes these lines for PostgreSQL, where they mean nothing.
+                // Change the delimiter only for MariaDB. Adminer also writes `DELIMITER` lines into
+                // PostgreSQL dumps, where they have no effect.
                 if let (Some(argument), Engine::MariaDb) = (argument, self.syntax.engine) {
                     self.delimiter = argument;
                 }

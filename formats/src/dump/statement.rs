@@ -56,7 +56,7 @@ impl Statement {
         let text = String::from_utf8_lossy(self.token(at));
         match text.chars().next() {
             Some(quote @ ('"' | '`' | '\'')) => {
-                // In PostgreSQL a backtick is a token of its own.
+                // The closing quote may be missing, because in PostgreSQL a lone backtick is a complete token.
                 let inner = text[1..].strip_suffix(quote).unwrap_or(&text[1..]);
                 inner.replace(&format!("{quote}{quote}"), &quote.to_string())
             }

@@ -30,7 +30,8 @@ const QUALIFIER_BYTES_MAX: usize = 256;
 /// calls Server 2003 `winNet`.
 const BEFORE_VISTA: [&str; 10] = ["31", "95", "98", "me", "nt", "2000", "xp", "net", "2003", "server2003"];
 
-/// The items that describe one device. An item of the selected configuration precedes the general one, whose fields it overrides.
+/// The OVF `Item` elements that describe one device. An item for the selected deployment configuration comes
+/// first, and its fields override those of the general item.
 struct Device<'a>(Vec<&'a Element>);
 
 impl<'a> Device<'a> {
@@ -154,7 +155,8 @@ fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<O
     }
 }
 
-/// The devices of a configuration. Items with a bound are the limits of a range, not values.
+/// Returns the hardware items that apply to a deployment configuration. Items whose `bound` is a minimum or
+/// maximum are skipped, because they give limits, not actual values.
 fn items<'a>(section: &'a Element, configuration: Option<&str>) -> Vec<&'a Element> {
     let applies = |item: &&Element| {
         ["Item", "StorageItem", "EthernetPortItem"].contains(&item.name.as_str())
@@ -184,7 +186,7 @@ fn devices(items: Vec<&Element>) -> Vec<Device<'_>> {
     devices
 }
 
-/// Collects properties from the outermost element inwards, because a property can refer to one of the
+/// Collects properties from the outermost element inwards, because a property can refer to a property of the
 /// enclosing collection.
 fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mut Properties) {
     for product in parent.all("ProductSection") {
@@ -232,7 +234,7 @@ fn guest(system: &Element) -> Guest {
             return if is_old { Guest::WindowsBeforeVista } else { Guest::Windows };
         }
     }
-    // The values of `CIM_OperatingSystem.OSType`. A name is more reliable.
+    // Use the numeric OS id (`CIM_OperatingSystem.OSType`) only if there is no OS name, which is more reliable.
     let id = os.attribute("id").filter(|_| names.iter().all(Option::is_none));
     match id.and_then(|id| id.parse::<u16>().ok()) {
         Some(15..=18 | 58 | 63 | 67 | 69..=72 | 75) => Guest::WindowsBeforeVista,
@@ -290,8 +292,8 @@ fn file(envelope: &Element, id: &str) -> Result<File, String> {
     Ok(File { name, size_bytes, is_gzip, is_chunked: found.attribute("chunkSize").is_some() })
 }
 
-/// The disks in the order of the `DiskSection`, which is that of the other hypervisor, unless VMware names a
-/// boot disk. Drives that name the same disk each get their own.
+/// Returns the disks in the order of the `DiskSection`, as the exporting hypervisor had them, unless VMware
+/// names a boot disk. If several drives refer to the same disk, each gets a separate disk.
 fn disks(
     envelope: &Element,
     system: &Element,

@@ -31,7 +31,7 @@ pub struct Digest {
     hex: String,
 }
 
-/// The digests by [composed](super::composed) file name.
+/// Parses a manifest into digests, keyed by file name in [composed Unicode form](super::composed).
 pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
     let entry = |line: &str| {
         let ((algorithm, rest), hex) =

@@ -22,7 +22,7 @@ pub use self::error::{Error, ErrorKind};
 /// Marks an image that was uploaded for an import. Its value identifies the source file.
 pub const IMPORT_SOURCE_LABEL: &str = "import-source";
 
-/// A file name in composed Unicode, in which names are compared.
+/// Normalises a file name to composed Unicode (NFC), the form in which names are compared.
 pub fn composed(name: &str) -> String {
     name.nfc().collect()
 }

@@ -74,7 +74,7 @@ impl Element {
         self.children.iter().find(|child| child.name == name)
     }
 
-    /// The children with this name of the child `section`.
+    /// Returns the elements called `name` inside this element's child `section`.
     pub fn within<'a>(&'a self, section: &'a str, name: &'a str) -> impl Iterator<Item = &'a Self> {
         self.all(section).flat_map(move |section| section.all(name))
     }

@@ -181,8 +181,8 @@ fn check_settings(stated: &Settings) -> Result<()> {
     )))
 }
 
-/// Records the options that affect the Compose file's meaning, and checks them against the previous push.
-/// Forgetting one would remove a service or empty a password.
+/// Records the flags that affect the Compose file's meaning, and checks that all such flags of the previous
+/// push are repeated. A forgotten flag would remove a service or empty a password.
 fn repeated_options(
     options: &v1::ComposeOptions,
     before: Option<&v1::App>,

@@ -25,9 +25,9 @@ pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
     }
 }
 
-/// Returns the earlier settings that are kept. `found` is what the package gives by itself, or `None` if that
-/// is not enough to run it. Settings that have no flag are kept only if the package has no configuration
-/// files (`has_no_files`), so that deleting a line from such a file has an effect.
+/// Returns the settings that carry over from the previous push. `found` has the settings detected in the package, or is
+/// `None` if they are not enough to run it. Settings without a command-line flag carry over only if the package has no
+/// configuration files (`has_no_files`), so that deleting a line from such a file has an effect.
 fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_files: bool) -> Settings {
     let is_undecided = found.is_none();
     let found = found.unwrap_or_else(|| stated.clone());

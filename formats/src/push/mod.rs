@@ -42,12 +42,12 @@ pub struct Refusal {
 /// How a package is run.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct Plan {
-    /// The stated settings, which override those that the application keeps, which override the detected
-    /// ones.
+    /// The effective settings. Those stated for this push override those kept from earlier pushes, which
+    /// override the detected ones.
     pub settings: Settings,
     pub program: v1::AppProgram,
     pub serving: v1::AppServing,
-    /// The city's new record of what users have stated.
+    /// The keys and sources of the settings that users have stated explicitly. The city stores them for later pushes.
     pub recorded: BTreeMap<String, String>,
     pub findings: Vec<Finding>,
     /// A line for each main setting of the application that changes.
@@ -103,8 +103,8 @@ impl Plan {
         Ok(plan.with_workers(before))
     }
 
-    /// Adapts the plan for a city, or a client, that does not support persistent applications. A Compose file
-    /// has no other mode.
+    /// Adapts the plan for a city, or a client, that does not support persistent applications. The plan for a
+    /// Compose file is left unchanged, because such an application is always persistent.
     #[must_use]
     pub fn without_new_persistence(mut self) -> Self {
         if self.is_newly_persistent() && !self.is_composed() {
@@ -183,7 +183,7 @@ impl Plan {
         let jobs = settings.cron.into_iter().flatten();
         let has_no_route = settings.routes.as_ref().is_some_and(Vec::is_empty);
         let own_routes = |it: &v1::App| {
-            // The default route is the last.
+            // Leave out the default route, which is the last in the list.
             it.routes[..it.routes.len().saturating_sub(it.default_route.into())].to_vec()
         };
         let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
@@ -214,7 +214,8 @@ impl Plan {
     }
 }
 
-/// The minimum and the maximum for the API, which refuses what is too large.
+/// Converts the minimum and maximum number of instances for the API. A count above 255 becomes 255, which the
+/// API refuses as too large.
 pub fn bounds(instances: Option<Instances>) -> (Option<u8>, Option<u8>) {
     let narrow = |count| u8::try_from(count).unwrap_or(u8::MAX);
     instances.map(|it| (narrow(it.min), narrow(it.max))).unzip()
@@ -232,7 +233,7 @@ pub enum CertificateSource {
 
 impl CertificateSource {
     pub fn of(host: &str, existing: Option<&v1::Certificate>, city: &v1::AppSettings) -> Self {
-        // Order the certificate again if the last order has failed.
+        // Use the existing certificate, unless it was never issued and its last ACME order has failed.
         if existing.is_some_and(|it| it.issued.is_some() || it.failure.is_none()) {
             Self::Existing
         } else if city.wildcard.is_some()

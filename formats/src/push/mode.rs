@@ -41,7 +41,8 @@ impl Mode {
     }
 }
 
-/// Whether a program of the package runs at all.
+/// Whether the application can write files. Only a static site without a command cannot, because it runs none
+/// of the package's code.
 pub fn can_write(program: &v1::AppProgram) -> bool {
     program.runtime != Runtime::Static.word() || program.command.is_some()
 }

@@ -33,14 +33,14 @@ pub const RESETTABLE: [&str; 16] = [
 /// Settings that are specific to a runtime, and mean nothing to another language.
 const OF_THE_RUNTIME: [&str; 5] = ["packages", "command", "build", "release", "document_root"];
 
-/// The effect of a push on an application's record.
+/// The effect of a push on the settings that earlier pushes have stated.
 #[derive(Default)]
 pub(super) struct Record {
-    /// The entries that stay.
+    /// The earlier settings that remain in force, as keys with their sources.
     pub kept: BTreeMap<String, String>,
-    /// The values of the entries that stay.
+    /// The values of the settings in `kept`.
     pub settings: Settings,
-    /// Keys, and tables such as `php`, that return to what is detected.
+    /// Settings that revert to their detected values. Each is a single key, or a whole table such as `php`.
     dropped: Vec<String>,
 }
 
@@ -103,11 +103,12 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
     )))
 }
 
-/// The application's present values, as if all were stated.
+/// Converts the application's current configuration to `Settings`, as if the user had stated every value.
 fn values(before: &v1::App) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else { return Settings::default() };
     let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
-    // A detected static directory that the user turned off appears only in the record, not in the program.
+    // A detected static directory that the user turned off is absent from the program, so recover it from the
+    // keys in `before.stated`.
     let turned_off =
         before.stated.keys().filter_map(|key| Some((key.strip_prefix("static.")?.to_owned(), String::new())));
     Settings {

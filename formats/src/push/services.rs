@@ -61,7 +61,7 @@ pub struct WantedDatabase {
 pub struct Binding {
     /// The database must be ready with this change before the application gets `bind`.
     pub change: Option<DatabaseChange>,
-    /// The user that `change` adds. Unless `bind` names it, it is for the import only.
+    /// The database user that `change` adds. If `bind` does not name this user, it is only used to import the dump.
     pub user: Option<DatabaseUser>,
     pub schema: String,
     pub bind: AppBind,
@@ -107,7 +107,7 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// The database of an engine for which no name is stated.
+    /// Chooses the name of a database for which the user has stated only the engine.
     pub fn database_name(&self, engine: Engine, is_first: bool) -> String {
         match self.bound.iter().find(|it| it.engine == engine.word()) {
             Some(bound) => bound.database.name.clone(),
@@ -165,7 +165,8 @@ impl<'a> Owner<'a> {
         (query.database_memory_mib > 0 || query.instances > 0 || query.resized_app.is_some()).then_some(query)
     }
 
-    /// The database to create, given the one that has the wanted name; `None` if nothing is needed.
+    /// Builds the request that creates the wanted database, or returns `None` if none has to be created.
+    /// `found` is the existing database of that name, if any.
     pub fn database_order(
         &self,
         wanted: &WantedDatabase,
@@ -189,7 +190,7 @@ impl<'a> Owner<'a> {
                 locale: wanted.locale.clone(),
                 memory_mib: wanted.memory_mib.or(Some(DATABASE_MEMORY_MIB)),
                 storage_mib: wanted.storage_mib.or(Some(DATABASE_STORAGE_MIB)),
-                // The database gets its replicas when further servers join.
+                // On a single server, let the database run without replicas. It gets them when further servers join.
                 durability: if self.city.single_server {
                     v1::Durability::Degrading
                 } else {

@@ -1,6 +1,6 @@
 //! Selects the language version for a push.
 //!
-//! A version that the user has stated wins. Otherwise the package's own statement selects the first version that meets it: the
+//! A version that the user has stated wins. Otherwise the package's version requirement selects the first version that meets it: the
 //! application's current one, the city's default, then the others from the newest on. Without a statement nothing changes.
 
 use scp_client::v1;
@@ -9,14 +9,14 @@ use scp_model::{app::Runtime, root::Software};
 use super::{Plan, Refusal};
 use crate::{Finding, Topic, detect::requirement::Requirement};
 
-/// The series in the name of a runtime of a language: `8.4` of `php8.4`.
+/// Extracts the version series from a runtime's name, such as `8.4` from `php8.4`.
 fn series<'a>(language: &str, name: &'a str) -> Option<&'a str> {
     name.strip_prefix(language)
         .filter(|rest| !rest.is_empty() && rest.chars().all(|c| c.is_ascii_digit() || c == '.'))
 }
 
 impl Plan {
-    /// Settles the version, or refuses a package whose version the city cannot have.
+    /// Selects the language version, or refuses the push if the city cannot provide a version that the package accepts.
     pub fn select_version(
         &mut self,
         before: Option<&v1::App>,
@@ -29,7 +29,8 @@ impl Plan {
         let Some(default) =
             city.runtimes.iter().find(|it| it.default && series(&language, &it.name).is_some())
         else {
-            // A city that still has servers of release 0.3 has only Debian 12's versions.
+            // A city that still has servers of release 0.3 has only Debian 12's language versions, and may
+            // not list them by name. A request for such a version then needs no named runtime.
             let original = Runtime::from_word(&language).and_then(|it| Software::Language(it).original());
             let is_offered = |name: &str| city.runtimes.iter().any(|it| it.name == name);
             self.program.root.take_if(|it| {

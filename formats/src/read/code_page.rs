@@ -52,7 +52,7 @@ const PAGES: [&str; 9] = [
      ΐΑΒΓΔΕΖΗΘΙΚΛΜΝΞΟΠΡ\u{fffd}ΣΤΥΦΧΨΩΪΫάέήί\
      ΰαβγδεζηθικλμνξοπρςστυφχψωϊϋόύώ\u{fffd}",
 ];
-/// Maximum number of names that are searched for.
+/// Maximum number of file names that are searched for in the package's text to guess the code page.
 const NAMES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -32,7 +32,8 @@ pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut 
                 continue;
             }
             let metadata = local.symlink_metadata().map_err(unreadable)?;
-            // Configuration is read even if it is ignored; it is never written.
+            // Configuration files are read even if an ignore pattern matches them. They are never included in
+            // the written package.
             let is_ignored =
                 ignored.matched(relative, metadata.is_dir()).is_ignore() && !CONFIG_FILES.contains(&&*raw);
             if is_ignored || IGNORE_FILES.contains(&&*raw) {

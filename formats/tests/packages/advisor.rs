@@ -379,7 +379,7 @@ fn columns_and_default_accounts_are_found_in_dumps() {
 
 #[test]
 fn a_statement_of_many_pieces_does_not_hide_what_follows() {
-    // The backslash is the last byte of a piece.
+    // The scanner reads long statements in pieces. Size the value so that the backslash is the last byte of a piece.
     let start = "INSERT INTO a VALUES ('";
     let value = std::io::repeat(b'x').take((2 << 20) - 1 - start.len() as u64);
     let mut sql = start.as_bytes().chain(value).chain(&b"\\'');\nCREATE TABLE b (email text);"[..]);

@@ -16,8 +16,8 @@ use crate::{
     support::{Scratch, check, listing, written},
 };
 
-/// `web KEYS` writes a file whose keys start at line 5. `db NAME IMAGE KEYS` adds a database. `mv p/compose.yaml
-/// p/compose.yml` makes the push name the folder.
+/// Shell functions for the test scripts. `web KEYS` writes a Compose file in which `KEYS` start at line 5. `db NAME IMAGE KEYS`
+/// adds a database service. After `mv p/compose.yaml p/compose.yml`, the push is given the folder instead of the file.
 const FUNCTIONS: &str = r#"
 web() { put p/compose.yaml "services:\n web:\n  image: w\n  ports: [80]\n  $1\n"; }
 db() { echo " $1: {image: '$2', environment: [POSTGRES_DB=desk, MYSQL_DATABASE=desk, MYSQL_USER=u], $3}" >>p/compose.yaml; }

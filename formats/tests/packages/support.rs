@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, io::Read, path::PathBuf, process::Command};
 
 use scp_package::{Files, Package};
 
-/// `site` is a small application. `pyzip` and `pytar` run Python with the open archive `p` as `z` or `t`.
+/// Shell functions for the test scripts. `site` creates a small application. `pyzip` and `pytar` run Python
+/// code with the archive `p` open as the variable `z` or `t`.
 const PRELUDE: &str = r#"
 site() { mkdir -p "$1/css"; printf '<?php' > "$1/index.php"; printf 'b{}' > "$1/css/é.css"; }
 put() { mkdir -p "$(dirname "$1")"; printf '%b' "$2" > "$1"; }
@@ -104,7 +105,8 @@ impl Files for Memory {
     }
 }
 
-/// Checks all rows before it fails. `expected` has parts between ` & `; a part that starts with `!` must be absent.
+/// Checks that each row's outcome matches its expected text, and fails only after trying all rows. The
+/// expected text consists of parts separated by ` & `; a part that starts with `!` must be absent.
 pub fn check(rows: &[(&str, &str)], outcome: impl Fn(&str) -> String) {
     let failure = |row: &(&str, &str)| {
         let actual = outcome(row.0);

@@ -56,12 +56,13 @@ impl Drop for Membership {
 
 impl Membership {
     pub(super) async fn begin(task: &Task, circle: Circle, partners: &[NodeId]) -> Option<Self> {
-        // chitchat starts no exchange while it knows no node, and accepts no seeds later. Any seed will do
-        // for a node that starts alone, because chitchat does not choose the exchange partners.
+        // chitchat starts no exchange unless it has a seed node, and seeds cannot be added later. A node that starts alone
+        // therefore gets a made-up seed. That is harmless, because our transport chooses the actual exchange partners.
         let anybody = [NodeId(!task.us.0)];
         let seeds = if partners.iter().all(|node| *node == task.us) { &anybody } else { partners };
         let config = ChitchatConfig {
-            // The id is empty because the address identifies the node, and every message names every member.
+            // Leave chitchat's node name empty to save space, because every message lists every member. The
+            // address already identifies the node.
             chitchat_id: ChitchatId::new("", task.config.incarnation, address_of(task.us)),
             cluster_id: format!("{}/{circle}", task.config.city),
             gossip_interval: GOSSIP_INTERVAL,
@@ -138,7 +139,8 @@ impl Membership {
         self.handle.with_chitchat(speak).await;
     }
 
-    /// What the ambassadors report about all cells.
+    /// Returns the members of all cells, as published by each cell's representatives (ambassadors). The
+    /// newest version of a member wins.
     pub(super) async fn told(&self, ambassadors: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Seen> {
         let told = |chitchat: &mut Chitchat| {
             let mut members: BTreeMap<NodeId, Seen> = BTreeMap::new();

@@ -49,13 +49,13 @@ const CITY_WIDE: u8 = 255;
 /// mistaken for a cell's header, because no cell prefix has this many bits.
 const NEWS: [u8; 9] = [254, 0, 0, 0, 0, 0, 0, 0, 0];
 const HEADER_BYTES: usize = 10;
-/// Maximum messages of one cell that are queued for chitchat. A round has three partners, each with two
-/// messages.
+/// Maximum messages of one cell that are queued for chitchat. A gossip round involves three partners, each
+/// with two messages.
 const QUEUE_MAX: usize = 256;
 /// chitchat's own limit of a message.
 const MESSAGE_BYTES_MAX: usize = 65_507;
-/// The fastest zstd level that also compresses single bytes. Speed matters because every gossip round
-/// produces messages.
+/// The fastest zstd level that also applies entropy coding to literal bytes. Speed matters because every
+/// gossip round produces messages.
 const ZSTD_LEVEL: i32 = 1;
 /// Messages up to this size, as in a small city, are sent uncompressed. They are mostly ids; compressing them
 /// costs more than all the rest and saves little.
@@ -65,8 +65,8 @@ const PACKED: u8 = 1;
 /// A member's send budget in its cell, in bytes a second. With packet headers and heartbeats it stays below
 /// the 1.5 kB/s that a member may send.
 const CELL_BUDGET: u64 = 550;
-/// The send budget in the city-wide cell, which has about two in a hundred nodes as members and carries data
-/// about thousands.
+/// A member's send budget in the city-wide gossip group, in bytes a second. It is large because the group
+/// carries data about thousands of nodes, and only about 2% of all nodes belong to it.
 const CITY_WIDE_BUDGET: u64 = 16_000;
 /// Extra send budget for a member that has just started, in seconds of the normal budget. It knows no other
 /// node yet, and all of them need its data.
@@ -76,9 +76,9 @@ const CREDIT_LASTS: Duration = Duration::from_secs(30);
 /// Maximum overdraft of the send budget, in seconds of budget. More is forgiven, so that a member that sent
 /// all its data to a new node is not silent for minutes.
 const DEBT_SECONDS_MAX: u64 = 20;
-/// Minimum pause between exchanges: half a round, because rounds are not always on time. chitchat would start
-/// several exchanges a round, but one suffices: it goes both ways, so the number of nodes that know a fact
-/// doubles each round.
+/// Minimum pause between gossip exchanges, which limits them to one per gossip round. It is only half a
+/// round, because rounds are not always on time. chitchat would start several exchanges a round, but one
+/// suffices: it goes both ways, so the number of nodes that know a fact doubles each round.
 const EXCHANGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A group of nodes that gossip with each other: one cell, or the city-wide group.
@@ -134,7 +134,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// Returns the router, and the receiver at which news arrives.
+    /// Returns the router, and the receiver for updates that other nodes push (news).
     pub(super) fn new(transport: Arc<dyn Transport>) -> (Arc<Self>, mpsc::Receiver<News>) {
         let (news, arriving) = mpsc::channel(QUEUE_MAX);
         (Arc::new(Self { transport, news, queues: Mutex::default(), partners: Mutex::default() }), arriving)
@@ -150,7 +150,7 @@ impl Router {
         self.partners.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Sets the partners for this circle's exchanges.
+    /// Sets the nodes with which this node starts exchanges in a gossip group (circle).
     pub(super) fn meet(&self, circle: Circle, partners: Partners) {
         let mut all = self.partners();
         let turn = all.get(&circle).map_or(0, |before| before.turn);
@@ -175,8 +175,8 @@ impl Router {
                 Some(Arrived::News(news)) => drop(self.news.try_send(news)),
                 Some(Arrived::Exchange(circle, message)) => {
                     let queue = self.queues().get(&circle).cloned();
-                    // If the queue is full, or we are not in that circle (yet), drop the message; the next
-                    // round resends it.
+                    // If the queue is full, or we are not in that gossip group (yet), drop the message; the
+                    // next gossip round resends it.
                     let _ = queue.map(|queue| queue.try_send((address_of(from), message)));
                 }
                 None => {}
@@ -285,8 +285,8 @@ pub(super) struct Partners {
 }
 
 impl Partners {
-    /// Our neighbours in a circle. Nodes that are up form their own ring, so that they stay connected however
-    /// many are down.
+    /// Selects our neighbours on a gossip group's ring. Nodes that are up form their own ring, so that they
+    /// stay connected however many are down.
     pub(super) fn new(us: NodeId, ring: &[NodeId], roster: &Roster) -> Self {
         let is_up = |node: &NodeId| roster.members.get(node).copied().unwrap_or(false);
         let mut up = ring::neighbours(us, ring);
@@ -316,7 +316,7 @@ impl Partners {
     }
 }
 
-/// One circle's transport over the mesh.
+/// The chitchat transport of one gossip group (circle), implemented on the mesh.
 pub(super) struct CircleTransport {
     pub(super) router: Arc<Router>,
     pub(super) circle: Circle,

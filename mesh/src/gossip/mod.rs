@@ -58,10 +58,10 @@ pub const FACTS_MAX: usize = 16;
 /// The longest key of a fact, in bytes.
 pub const FACT_KEY_BYTES_MAX: usize = 32;
 
-/// How often each circle may begin exchanges, if its budget allows it.
+/// How often each gossip group may start exchanges, if its bandwidth budget allows it.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(2);
-/// Minimum interval between rebuilds of the view. It is the only delay that views add to an update, which
-/// should spread within a second.
+/// Minimum interval between rebuilds of the view of all members. It is short because it delays the visibility
+/// of an update, which should spread within a second.
 const VIEW_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Interval between rebuilds of the view when no pushed update (news) arrives. Updates from regular exchanges
 /// are less urgent.
@@ -100,7 +100,7 @@ pub enum FactError {
     TooMany,
 }
 
-/// The city's identity for gossip. Circles of other cities are ignored.
+/// Identifies the city, and this run of the node, in gossip. Gossip from other cities is ignored.
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
     pub city: CityId,
@@ -185,7 +185,7 @@ impl Gossip {
         self.shared.view.subscribe()
     }
 
-    /// Leaves all circles. Other nodes will consider this one dead after a while.
+    /// Leaves all gossip groups. Other nodes will consider this node dead after a while.
     pub async fn shutdown(&self) {
         self.shared.cancel.cancel();
     }
@@ -233,7 +233,7 @@ impl RosterPosition {
         Self { roster, cell, speaks, corresponds, correspondents, ambassadors }
     }
 
-    /// Lists all nodes of a circle.
+    /// Lists all nodes of a gossip group (circle).
     fn ring(&self, circle: Circle) -> Vec<NodeId> {
         match circle {
             Circle::Cell(cell) => self.roster.members_of(cell).collect(),
@@ -275,7 +275,7 @@ impl Task {
 
     async fn follow(&mut self) {
         let shared = self.shared.clone();
-        // When the next view is due, if there is no news.
+        // When the view is next rebuilt, unless a pushed update arrives first.
         let mut due = Instant::now();
         loop {
             let roster = self.roster.borrow_and_update().clone();
@@ -337,7 +337,7 @@ impl Task {
         }
     }
 
-    /// Joins and leaves circles according to the roster, and restarts any that have stopped.
+    /// Joins and leaves gossip groups according to the member list, and restarts any that have stopped.
     async fn take_part(&mut self) {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
         wanted.extend(self.place.corresponds.then_some(Circle::CityWide));

@@ -26,12 +26,12 @@ const BURST: u32 = 4;
 /// pushes at most one a second; each costs every member two messages.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_secs(1);
 
-/// The direction in which news travels.
+/// The route along which a pushed update (news) travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Way {
     Up,
     Down,
-    /// From a cell's ambassador to a voter, which does not forward it.
+    /// From a cell's representative (ambassador) to a voter in another cell, which does not forward the update.
     Abroad,
 }
 
@@ -79,14 +79,15 @@ impl News {
             if roster.members.get(&node).copied().unwrap_or(false) {
                 next.push(node);
             } else {
-                // No node at this rank can forward the news, so take over its children.
+                // This child in the broadcast tree is down, so send directly to its children.
                 ranks.extend(ring::children(rank, order.len()));
             }
         }
         next
     }
 
-    /// The voters that an ambassador notifies.
+    /// The voters in other cells to which `us` forwards the update. Empty unless `us` is a representative
+    /// (ambassador) of the originating cell.
     pub(super) fn abroad(&self, us: NodeId, roster: &Roster) -> Vec<NodeId> {
         let cell = roster.cell_of(self.node);
         if !roster.ambassadors(cell).contains(&us) {

@@ -95,8 +95,8 @@ pub(crate) fn stranger_config(
     let chain = vec![certificate.der().clone()];
     let tls = tls::client(chain, key.to_tls(), alpn).map_err(|error| error.to_string())?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
-    // When joining, try only Ethernet's usual packet size, so that the path check need not wait for larger
-    // sizes to be tried.
+    // When joining, limit path MTU discovery to Ethernet's usual packet size, so that the network check need
+    // not wait for larger probes.
     let datagram_bytes_max = if alpn == tls::ALPN_JOIN { ETHERNET_BYTES } else { DATAGRAM_BYTES_MAX };
     client.transport_config(Arc::new(transport_config(datagram_bytes_max)));
     Ok(client)
@@ -172,7 +172,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// The outer error means that there was no response, and says why.
+    /// Sends a request of the join protocol. The outer error says why there was no response; the inner error
+    /// is the city's refusal.
     async fn ask(&self, ask: &Ask, within: Duration) -> Result<Result<Say, JoinRefusal>, String> {
         let asking = async {
             let frame = scp_codec::encode(wire::VERSION, ask).map_err(|error| error.to_string())?;

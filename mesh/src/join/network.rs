@@ -34,8 +34,8 @@ pub(super) async fn check(
     };
     let mut lost = lost_in_a_round(connection, size).await;
     if lost > LOST_MAX {
-        // Try once more: a NIC without segmentation offload drops the first batch of packets, which is how
-        // QUIC detects that.
+        // Try once more. A NIC without segmentation offload drops the first batch of packets, and only then
+        // does QUIC stop using the offload.
         lost = lost_in_a_round(connection, size).await;
     }
     if lost > LOST_MAX {

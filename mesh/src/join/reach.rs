@@ -21,14 +21,15 @@ const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 const LONG_HEADER: u8 = 0xc0;
 const ID: [u8; 9] = [8, b's', b'c', b'p', b'-', b'j', b'o', b'i', b'n'];
 
-/// `seen_at` is where the city sees this server, whatever address it advertises.
+/// Checks that the city's packets reach the `advertised` address. `seen_at` is this server's source address
+/// as the city sees it, for the error message.
 pub(super) async fn check(
     city: SocketAddr,
     advertised: SocketAddr,
     seen_at: SocketAddr,
 ) -> Result<(), JoinError> {
-    // Let the check pass on an error, which means that no local interface has the address: it is forwarded to
-    // this server.
+    // An error means that no local interface has the advertised address. Assume that it is forwarded to this
+    // server (NAT), and let the check pass.
     if city.is_ipv4() == advertised.is_ipv4() && is_answered(advertised, city).await.unwrap_or(true) {
         return Ok(());
     }

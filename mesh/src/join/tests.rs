@@ -37,7 +37,7 @@ async fn a_stranger_reaches_the_join_lane_and_nothing_else() {
     message.write_all(&[&[Lane::Gossip.code()][..], &frame].concat()).await.expect("it is sent");
     message.finish().expect("it is sent");
     connection.send_datagram([&[Lane::Probe.code()][..], &[1]].concat().into()).expect("it is sent");
-    // After a round trip, both messages would have been delivered.
+    // Wait for a round trip. If the gossip message or the probe had been accepted, it would have been delivered by then.
     scene.exchange(&connection, &frame).await;
     assert!(gossip.try_recv().is_err() && probes.try_recv().is_err());
     assert!(scene.mesh.connected().is_empty(), "a stranger is no peer");

@@ -19,11 +19,11 @@ use crate::{
     wire::VERSION,
 };
 
-/// Maximum number of subjects in one request.
+/// Maximum number of nodes that one request may ask about.
 pub const SUBJECTS_MAX: usize = 1_000;
 
-/// Extra time for the remaining observers to respond after the verdict is settled, so that the recorded
-/// evidence is more complete.
+/// Extra time for the remaining observers to respond once their responses can no longer change the verdict,
+/// so that the recorded evidence is more complete.
 const LAST_CALL: Duration = Duration::from_millis(20);
 
 /// Asks how long each of these nodes has been silent (probe channel, leader to observer).

@@ -18,7 +18,7 @@ use crate::gossip::cell::{CELL_MEMBERS_MAX, CellId, mix};
 pub const OBSERVERS_SMALL: usize = 3;
 /// Number of observers of a node in a city of [`LARGE_CITY`] nodes or more.
 pub const OBSERVERS_LARGE: usize = 5;
-/// City size from which five observers are better than three, as with voters.
+/// City size from which each node has five observers instead of three. The number of Raft voters grows in the same way.
 pub const LARGE_CITY: usize = 7;
 
 /// A node and its failure domain.
@@ -30,7 +30,7 @@ pub struct Seat {
     pub is_up: bool,
 }
 
-/// The seats in the subject's cell, which is the entire city as long as there is one cell.
+/// The nodes in the same gossip cell as `subject`. A small city is a single cell.
 pub fn neighbours(subject: NodeId, seats: &[Seat]) -> Vec<&Seat> {
     let mut cell: Vec<&Seat> = seats.iter().collect();
     for bits in 1..=u64::BITS as u8 {
@@ -43,12 +43,13 @@ pub fn neighbours(subject: NodeId, seats: &[Seat]) -> Vec<&Seat> {
     cell
 }
 
-/// The observers of a node, the first choice first; fewer than three only where fewer than four are up.
+/// Chooses the nodes that monitor the heartbeats of `subject`, in order of preference. There are at least
+/// three if at least four nodes are up.
 pub fn observers_of(subject: NodeId, seats: &[Seat]) -> Vec<NodeId> {
     observers_among(subject, &neighbours(subject, seats))
 }
 
-/// Like [`observers_of`], for a caller that already has the subject's cell.
+/// Like [`observers_of`], but `seats` is already limited to the gossip cell of `subject`.
 pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
     let count = if seats.len() >= LARGE_CITY { OBSERVERS_LARGE } else { OBSERVERS_SMALL };
     let own_zone = seats.iter().find(|seat| seat.node == subject).map(|seat| &seat.zone);

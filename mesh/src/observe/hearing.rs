@@ -15,7 +15,7 @@ use scp_model::NodeId;
 use super::TICK_MS;
 
 /// A tick that is later than this means that our own process stalled. A lower threshold would count the
-/// scheduling noise of a busy machine, and slow down every verdict.
+/// scheduling noise of a busy machine, and slow down failure detection.
 pub(super) const LATE_MS: u64 = 200;
 
 /// A heartbeat that is late by this much triggers a probe. It is far above the delay that a network and a
@@ -26,10 +26,10 @@ pub(super) const GRACE_MS: u64 = 100;
 /// its previous observers have better information.
 const ACQUAINTANCE_MS: u64 = 2_000;
 
-/// A node that has been late for longer than this is probed and reported only once a second. By then, either
-/// only this node cannot reach it, or nothing can be done about it.
+/// A node whose heartbeat is overdue by more than this is probed and reported only once a second, instead of at every
+/// tick. Urgency is pointless by then: either only we cannot reach it, or nothing can be done about its failure.
 pub(super) const INSISTING_MS: u64 = 5_000;
-/// The one-second interval for such nodes, in ticks.
+/// Number of ticks (one second) between probes of a node that has been late for more than [`INSISTING_MS`].
 const RELAXED: u64 = 1_000 / TICK_MS;
 
 /// Tracks the ticks of our own loop, to detect when this process stalls.
@@ -149,7 +149,7 @@ mod tests {
     }
 
     impl Loop {
-        /// Starts at time 0, watching A and with a message from it.
+        /// Creates an observer at time 0 that watches node A and has just received a message from it.
         fn new() -> Self {
             let mut hearing = Hearing::default();
             hearing.watch(&BTreeMap::from([(A, INTERVAL)]), 0);

@@ -9,8 +9,8 @@
 //! The leader measures a node's silence as the age of its oldest unanswered probe. A node that stalled for 2 s is therefore
 //! never silent here for that long: the probes are waiting for it when it resumes.
 //!
-//! The roll call exists because the scheduler's brake counts the nodes that failed together and those that remain. An observer
-//! may have failed together with its subject, and then no node would report the subject.
+//! The roll call exists because the scheduler, to suspend evacuation in a mass failure, counts the nodes that failed together and
+//! those that remain. An observer may have failed together with its subject, and then no node would report the subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +22,9 @@ use crate::gossip::cell::CELL_MEMBERS_MAX;
 /// A probe that is unanswered for this long triggers a roll call, which probes all nodes. A lost packet does
 /// not explain such a delay.
 const SERIOUS_MS: u64 = 500;
-/// Below this city size, one suspected node triggers a roll call of all nodes; otherwise it takes two. In a
-/// large city, suspending evacuation takes dozens of failed nodes, and it is unlikely that all but one of
-/// them lost all their observers.
+/// Below this city size, one suspected node makes the leader probe all nodes (a roll call); otherwise it
+/// takes two. The roll call detects mass failures, which suspend evacuation. In a large city that takes
+/// dozens of failed nodes, of which at least two almost certainly have a surviving observer to report them.
 const ROLL_MEMBERS_MAX: usize = CELL_MEMBERS_MAX;
 
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +40,7 @@ pub(super) struct Inquiry {
     /// The nodes that may be probed: members that are up, except this one. Empty if we are not the leader.
     members: BTreeSet<NodeId>,
     questions: BTreeMap<NodeId, Question>,
-    /// The time of the last roll call. Probes at least this old have already triggered one.
+    /// When the leader last probed all nodes (a roll call). Only probes that started later can trigger another roll call.
     rolled: Option<u64>,
 }
 
@@ -51,7 +51,7 @@ impl Inquiry {
         self.members = members;
     }
 
-    /// Opens a probe, and returns whether it is new.
+    /// Starts probing a node. Returns whether a new probe was started.
     pub(super) fn open(&mut self, node: NodeId, now: u64) -> bool {
         if !self.members.contains(&node) {
             return false;

@@ -63,8 +63,8 @@ pub const HEARTBEAT_MS: u64 = 200;
 const TICK_MS: u64 = 100;
 const TICKS_A_HEARTBEAT: usize = (HEARTBEAT_MS / TICK_MS) as usize;
 
-/// Maximum subjects of one alarm, so that it fits in QUIC's smallest datagram. The others are reported at the
-/// next tick.
+/// Maximum number of unresponsive nodes in one alarm message, so that it fits in QUIC's smallest datagram.
+/// Any further nodes are reported at the next tick.
 const ALARMS_MAX: usize = 100;
 
 /// A one-way message of the probe channel. The connection authenticates its sender.
@@ -154,8 +154,8 @@ impl Senses {
     fn take(&mut self, duties: &Duties, seats: &[Seat], now: u64) {
         self.hearing.watch(&duties.watches, now);
         self.inquiry.of(duties.asks.clone());
-        // Rebuild the map from its existing entries. Few nodes send to us, so this avoids an entry for every
-        // node in the city.
+        // Forget the nodes that have left the city. Add no entries for the remaining members, because only a
+        // few of them send to us.
         self.spoke = seats.iter().filter_map(|seat| self.spoke.remove_entry(&seat.node)).collect();
     }
 
@@ -166,8 +166,8 @@ impl Senses {
         self.spoke.insert(node, now);
     }
 
-    /// On the leader, starts probing a node, and returns whether the probe is new. An unanswered probe that
-    /// we sent as an observer counts as its start.
+    /// On the leader, starts probing a node, and returns whether the probe is new. If we were already probing
+    /// the node as its observer, its silence is measured from that earlier probe.
     fn question(&mut self, node: NodeId, now: u64) -> bool {
         self.inquiry.open(node, self.hearing.asked(node).unwrap_or(now))
     }
@@ -221,7 +221,7 @@ impl Observer {
         senses.inquiry.silence(peer, now).filter(|_| senses.own.lateness(now) == 0)
     }
 
-    /// Milliseconds of silence that the recent stalls of `peer` explain; zero in an idle city.
+    /// How many milliseconds of silence are tolerated from `peer` because of recent stalls under load. Zero in an idle city.
     pub fn allowance_ms(&self, peer: NodeId) -> u64 {
         self.shared.senses().stalls.allowance_ms(peer)
     }
@@ -255,7 +255,7 @@ impl Shared {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Sends best effort: a lost message is repeated at the next tick, or at the next turn.
+    /// Sends a message and ignores errors, because probes, alarms and heartbeats are all repeated.
     fn say(&self, peer: NodeId, word: &Word) {
         let _ = self.transport.send(peer, Lane::Probe, word.encode());
     }
@@ -266,18 +266,19 @@ impl Shared {
 struct Duties {
     /// Observed nodes, each with its heartbeat interval in milliseconds.
     watches: BTreeMap<NodeId, u64>,
-    /// The recipients of our heartbeats, served in turn.
+    /// The recipients of our heartbeats, in round-robin order.
     tells: Vec<NodeId>,
     /// The leader, which also gets our heartbeats while the city considers us down.
     reports_to: Option<NodeId>,
-    /// On the leader: all nodes that are up, except itself.
+    /// The nodes that we may probe as the leader: all other nodes that are up.
     asks: BTreeSet<NodeId>,
     leader: Option<NodeId>,
-    /// The cell from which `watches` and `tells` are derived.
+    /// The members of our gossip cell, from which `watches` and `tells` are derived.
     cell: Vec<Seat>,
 }
 
-/// Computes our duties; `before` holds the previous ones. In a large city most changes do not affect us.
+/// Computes which nodes we observe, probe and send heartbeats to. Reuses the previous result `before` where
+/// possible, because in a large city most changes do not affect us.
 fn duties_of(us: NodeId, watchlist: &Watchlist, before: Duties) -> Duties {
     let Watchlist { seats, leader } = watchlist;
     let cell = choose::neighbours(us, seats);
@@ -351,7 +352,7 @@ async fn beat(shared: &Shared) {
     }
 }
 
-/// Sends a heartbeat to the node whose turn it is.
+/// Sends a heartbeat to the next recipient in round-robin order.
 fn tell(shared: &Shared, duties: &mut Duties) {
     if let Some(observer) = duties.tells.first() {
         shared.say(*observer, &Word::Heartbeat);

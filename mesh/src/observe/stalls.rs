@@ -14,15 +14,15 @@ const STALL_MS: RangeInclusive<u64> = 500..=5_000;
 const MEMORY_MS: u64 = 60_000;
 /// A stall length is taken into account once this many stalls have been at least that long.
 const REPEATS: usize = 3;
-/// The next stall may be this many times as long as the recent ones.
+/// Safety factor: a node's next stall is tolerated up to this multiple of its recent stalls.
 const MARGIN: u64 = 3;
 /// Maximum silence that is tolerated because of a node's recent stalls.
 const ALLOWANCE_MS_MAX: u64 = 10_000;
 
 #[derive(Debug)]
 struct Stall {
-    /// The stalled node, or `None` if the observer itself stalled. That counts for all nodes, because a
-    /// city's servers are often overloaded together.
+    /// The stalled node, or `None` if the observer itself stalled. The observer's own stalls raise the
+    /// tolerance for all nodes, because a city's servers are often overloaded together.
     node: Option<NodeId>,
     ended: u64,
     length_ms: u64,
@@ -36,7 +36,7 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    /// Notes the probes of one tick, and the time that the loop lost before it.
+    /// Records which nodes were probed at this tick, and for how long our own loop was stalled before it.
     pub(super) fn tick(&mut self, probed: &[NodeId], now: u64, lost_ms: u64) {
         self.recent.retain(|stall| now.saturating_sub(stall.ended) <= MEMORY_MS);
         self.probed.retain(|_, since| now.saturating_sub(*since) <= MEMORY_MS);

@@ -212,7 +212,7 @@ impl Registrar {
         (used, admitted, self.city.members.borrow().as_ref().map_or(0, |members| members.len()))
     }
 
-    /// The rules of `AdmitNode`, as far as mesh has to map them.
+    /// Imitates the state machine's `AdmitNode` checks, as far as the mesh has to convert their rejections into join errors.
     fn admit(&self, from: Stranger, request: &JoinRequest) -> Result<(), Rejection> {
         let mut tokens = self.tokens.lock().unwrap();
         let record = tokens.get_mut(&request.token.0.as_u128()).ok_or(Rejection::TokenUnknown)?;

@@ -79,7 +79,8 @@ async fn a_restarted_node_is_seen_with_its_new_facts() {
     seen(&first, "the second life", |view| fact(view, ids[1], "load") == Some("new")).await;
 }
 
-/// The first node of a city, and one that joins and gossips before it has read who else there is.
+/// Two nodes start gossiping without knowing any peer: the first node of a city, and a joining node that has
+/// not received the member list yet.
 #[tokio::test(start_paused = true)]
 async fn two_that_each_began_alone_hear_each_other() {
     let network = MemoryNetwork::new();
@@ -99,7 +100,7 @@ async fn two_that_each_began_alone_hear_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_city_of_several_cells_is_seen_whole_by_its_voters() {
     let network = MemoryNetwork::new();
-    // A cell of three, and one of 199 in which a single node is up and speaks for it.
+    // Build two gossip cells: one of three nodes, and one of 199 whose only running node represents it city-wide.
     let low = [NodeId(1), NodeId(2), NodeId(3)];
     let high: Vec<_> = (0..199u64).map(|id| NodeId(1 << 63 | id)).collect();
     let mut city = Roster { members: high.iter().map(|id| (*id, false)).collect(), ..Roster::default() };

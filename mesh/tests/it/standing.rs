@@ -42,7 +42,8 @@ async fn a_removed_node_is_cut_off_and_stays_out() {
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     ask(a, b.node(), Lane::Forward).await.expect("they are connected");
-    // Both see the same state; the removed node itself may lag, so look from the other side.
+    // Remove `b`, and check the disconnection on `a`. Both share one member list here, but a removed node may
+    // learn of its removal late.
     city.remove(b.node());
     until("the removed node is cut off", || a.connected().is_empty()).await;
     b.set_address(a.node(), Some(a.local_address()));
@@ -55,7 +56,7 @@ async fn a_removed_node_is_cut_off_and_stays_out() {
 #[tokio::test]
 async fn a_node_that_is_removed_right_after_it_joined_is_cut_off_too() {
     let city = TestPki::new();
-    // All certificates are newer than the state, so their issue times prove no removal.
+    // Make the member list older than all certificates, so that an unlisted node looks newly joined rather than removed.
     city.members.send_replace(Some(Arc::new(Members::default().known_until(Timestamp(BEGINNING)))));
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
@@ -145,7 +146,8 @@ async fn who_counted_as_expired_for_a_while_is_let_in_again_without_a_renewal() 
     city.clock.advance(8 * DAY_MS);
     assert_eq!(ask(here, peer, Lane::Forward).await, Err(MeshError::CertificateExpired { peer }));
     city.clock.set_back(8 * DAY_MS);
-    // The connection was opened while the certificate looked expired, and no renewal makes either end reconnect.
+    // The connection was opened while the certificate looked expired, so it allows only renewal. No renewal
+    // will trigger a reconnect, so the connection must be replaced by itself.
     let let_in = async {
         while let Err(error) = ask(here, peer, Lane::Forward).await {
             assert_eq!(error, MeshError::CertificateExpired { peer });

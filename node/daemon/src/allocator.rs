@@ -18,8 +18,8 @@ static ALLOCATOR: Allocator = Allocator;
 
 /// Size from which a block comes from the shared heap. Taking the heap's lock is cheap compared with filling such a block.
 const LARGE_BYTES: usize = 1 << 20;
-/// Size above which the kernel zeroes a block, so that only its used pages take memory. Each FUSE session has a buffer just above this
-/// size and uses a few pages of it, and a backup has one session for each item.
+/// Size above which zeroing a block is left to the kernel, so that only its used pages take memory. This matters for
+/// backups: they have one FUSE session for each item, whose buffer is just above this size and mostly unused.
 const LAZY_ZERO_BYTES: usize = 16 << 20;
 /// A multiple of every supported page size.
 const PAGE_BYTES_MAX: usize = 64 << 10;
@@ -47,7 +47,8 @@ pub fn configure() {
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
         mallopt(M_ARENA_MAX, 1);
-        // Reuse the buffers of a transfer instead of mapping each one again.
+        // Raise these thresholds so that the large buffers of transfers are reused from the heap, instead of
+        // each needing a new `mmap`.
         mallopt(M_MMAP_THRESHOLD, 16 << 20);
         mallopt(M_TRIM_THRESHOLD, 64 << 20);
     }
@@ -107,7 +108,8 @@ unsafe impl GlobalAlloc for Allocator {
         if layout.size().max(bytes) < LARGE_BYTES {
             return unsafe { MiMalloc.realloc(block, layout, bytes) };
         }
-        // The C library would copy while it holds the heap's lock, and a thread of low priority would then delay all others.
+        // Allocate and copy here instead of calling the C library's `realloc`. That copies while it holds the
+        // heap's lock, so a thread of low priority would delay all other threads.
         unsafe {
             let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
             if !moved.is_null() {

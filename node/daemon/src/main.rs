@@ -23,8 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-/// Stack size of threads. An operation calls routes from within its steps, which in unoptimised builds comes
-/// close to the default of 2 MiB.
+/// Stack size of threads. An operation's steps call API handlers in-process, and in unoptimised builds that
+/// nesting comes close to the default of 2 MiB.
 const STACK_BYTES: usize = 8 << 20;
 
 /// The web console and the manual.
@@ -106,7 +106,7 @@ fn main() -> Result<ExitCode> {
     Err(error)
 }
 
-/// Returns a command that runs this executable at the priority of tenants.
+/// Returns the command for the subprocess that reads tenants' files: this executable, at the priority of tenants' workloads.
 fn reader_program() -> std::io::Result<std::process::Command> {
     let path = std::env::current_exe()?.to_string_lossy().into_owned();
     // Linux appends " (deleted)" to the path once an upgrade has replaced the executable.

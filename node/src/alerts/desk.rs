@@ -6,7 +6,7 @@ use scp_client::v1::{self, Health, Notice, NoticeEvent};
 use scp_model::{Timestamp, alert::Told};
 use scp_state::alert_queue::AlertQueue;
 
-/// Maximum notices to one address in one round. Sending more at a time would look like spam.
+/// Maximum notices sent to one address at a time. More would look like spam.
 pub const NOTICES_MAX: usize = 20;
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Desk {
     pub fn due(&self, status: &v1::Status, told: &BTreeMap<String, Told>, now: Timestamp) -> Vec<Notice> {
         let new = self.0.begun(&warning_ids(status), told, now);
         let new = status.warnings.iter().filter_map(|it| Some(begun(status, it, *new.get(it.id.as_str())?)));
-        // Without a quorum nobody can know that a warning has ended.
+        // Report no warning as ended while the city lacks a quorum, because the status cannot confirm that.
         let is_over = |id: &str| status.health != Health::Unavailable && self.0.has_ended(id, now);
         let over = told.iter().filter(|(id, _)| is_over(id)).map(|(id, told)| ended(status, id, told));
         new.chain(over).take(NOTICES_MAX).collect()

@@ -53,7 +53,7 @@ use crate::{
 /// Interval between checks of the city's status. It is shorter than the time for which a warning must persist
 /// before it is sent.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// If this node confirmed its state within this time, the city has a quorum and therefore a leader.
+/// If this node's state was confirmed as up to date within this time, the city has a quorum and therefore a leader.
 const CURRENT_MS_MAX: u64 = 5_000;
 /// Backoff for retrying an address that has rejected an alert.
 const RETRY: Backoff = Backoff::from_millis(15_000, 900_000);
@@ -62,7 +62,7 @@ const FILE: &str = "alerts";
 const FILE_VERSION: u16 = 1;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// What was sent to one address about each warning: the warning itself, or that it has ended.
+/// The last notice sent to one address, by warning id. `None` is the notice that the warning has ended.
 type Sent = BTreeMap<String, Option<Told>>;
 
 /// What this node needs to send alerts.
@@ -155,7 +155,7 @@ impl Alerts {
         }
         let leads = self.proposer.raft.status().borrow().role == Role::Leader;
         if is_current && !leads {
-            // Another node sends the alerts, so this one need not poll all nodes.
+            // The leader sends the alerts, so this follower can skip collecting the status of all nodes.
             memory.rest();
             self.tell_refusals(memory);
             return;
@@ -183,8 +183,8 @@ impl Alerts {
         }
     }
 
-    /// Records the sent notices in the state. A concurrent change takes precedence, and is read in the next
-    /// round.
+    /// Records the sent notices in the replicated state. A concurrent change of the alert takes precedence,
+    /// and is read at the next check.
     async fn note_in_state(&self, state: &State, memory: &mut Memory) {
         let before = memory.sent.len();
         for (known, alert) in state.each::<Alert>() {
@@ -204,7 +204,8 @@ impl Alerts {
         }
     }
 
-    /// Records sent notices locally, so that a restart before a quorum returns repeats none.
+    /// Records sent notices in a local file, so that none is repeated if this node restarts before a quorum
+    /// can record them in the state.
     fn note_here(&self, sent: &BTreeMap<ResourceId, Sent>) {
         let path = self.data_dir.join(FILE);
         let noted = match sent.is_empty() {

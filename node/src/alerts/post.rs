@@ -45,7 +45,8 @@ impl Post {
         Self { sendmail, city: None }
     }
 
-    /// Uses the city's current settings. The relay's secret is unsealed, unless the node is locked.
+    /// Returns a copy that uses the city's current mail relay. The relay's secret is decrypted, unless this
+    /// node lacks the city's secret.
     pub fn unsealed(&self, state: &State, keyring: &Keyring) -> Self {
         Self { city: city_relay(state, keyring), ..self.clone() }
     }
@@ -77,7 +78,7 @@ impl Post {
             )
         })?;
         let (mut input, text) = (child.stdin.take().expect("it is piped"), message.formatted());
-        // If sendmail has exited without reading, its error output says more than the broken pipe.
+        // Ignore a write error. If sendmail has exited without reading, its error output says more than the broken pipe.
         tokio::spawn(async move { input.write_all(&text).await });
         let (status, mut why) = match wait(child, Limit::Deadline(SEND_TIMEOUT)).await {
             Ok(output) => (output.status, output.stderr),

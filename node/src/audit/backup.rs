@@ -17,7 +17,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{Archive, file, writer};
 
-/// A prefix of an audit file, for a backup. Unlike the file's end, these bytes never change.
+/// The leading part of an audit file that goes into a backup. The file may still grow, but these bytes never change.
 #[derive(Debug, Clone)]
 pub struct AuditFile {
     /// Name in the backup, as `NODE-SIZE-FILE`, because two nodes may have different files with the same

@@ -27,15 +27,15 @@ struct Walk<'a> {
     /// Index of the last entry read, and the chain hash after it. The hash is `None` after a modified entry.
     last: u64,
     head: Option<Digest>,
-    /// Index and chain head of the last entry read that the state also has.
+    /// Index and chain hash of the last entry read, ignoring entries that are newer than the state.
     reached: (u64, Option<Digest>),
     cut: Option<Cut>,
     /// The time of the oldest entry.
     oldest: Option<Timestamp>,
-    /// Total size of all files, excluding torn ends.
+    /// Total size of all files, excluding partly written entries at their ends.
     bytes: u64,
-    /// Whether the hash chain covered the note of an earlier entry. If so, it must cover the notes of all
-    /// later entries.
+    /// Whether an earlier entry's hash included its note (the context stored with a command). If so, the
+    /// hashes of all later entries must too.
     covers_notes: bool,
 }
 

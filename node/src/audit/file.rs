@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// Format version of all frames.
 const VERSION: u16 = 1;
-/// Maximum frame size: the largest entry of the city's log with its note, plus a margin.
+/// Maximum frame size: the largest Raft log entry with its audit context, plus a margin.
 const FRAME_BYTES_MAX: usize = 8 << 20;
 const ENDING: &str = ".log";
 /// A file that ends with this many zeros has a torn write. An intact entry cannot end like that, because it

@@ -68,7 +68,7 @@ impl Page {
     }
 }
 
-/// Finds the newest gap. `joined` holds the files that are known to continue their predecessor.
+/// Finds the newest range of missing entries. `joined` caches the files that are known to follow the previous file without a gap.
 pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Option<Gap>> {
     let files = file::all(dir)?;
     for (at, path) in files.iter().enumerate().rev() {
@@ -106,7 +106,8 @@ pub fn page(dir: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     let files = file::all(dir)?;
     let begins_before = |path: &&PathBuf| file::first_index(path).is_some_and(|first| first < gap.before);
     for path in files.iter().rev().filter(begins_before) {
-        // A file that follows a snapshot or a rebuild is named after an index below that of its first entry.
+        // Skip the file that starts right after the gap. Its name can suggest that it starts earlier: after a
+        // Raft snapshot or a rebuild, a file is named after an index below that of its first entry.
         if file::beginning(path)?.is_none_or(|beginning| beginning.head != gap.head) {
             let ends_gap = |page: &Page| page.records.last().is_some_and(|last| last.head == gap.head);
             return Ok(page_of(path, gap)?.filter(ends_gap));
@@ -144,7 +145,7 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     Ok(page.map(|page| Page { records: page.records.into_iter().rev().collect(), ..page }))
 }
 
-/// Stores a page as a separate file.
+/// Stores a batch of fetched entries as a separate audit file.
 pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
     let Some(first) = page.records.first() else { return Ok(()) };
     writer::has_room(dir)?;

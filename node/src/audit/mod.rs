@@ -90,8 +90,8 @@ type Trouble = Arc<Mutex<Option<String>>>;
 pub struct Archive {
     dir: PathBuf,
     orders: SyncSender<Order>,
-    /// Index of the last entry stored at startup. Entries up to it are replayed, and need not be stored
-    /// again.
+    /// Index of the last entry that was already on disk at startup. When Raft replays the entries up to it,
+    /// they are not stored again.
     last: u64,
     trouble: Trouble,
     /// Whether the last verification found altered audit files.
@@ -122,7 +122,7 @@ impl Archive {
             (redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from), note.into());
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };
-        // A writer that has exited has already logged why.
+        // Ignore a send error: it means that the writer thread has exited, and it has already logged why.
         let _ = self.orders.send(Order::Keep(entry));
     }
 

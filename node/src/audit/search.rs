@@ -71,7 +71,8 @@ pub struct Newest<'a> {
     search: &'a AuditSearch,
     entries: VecDeque<AuditEntry>,
     more: bool,
-    /// The last entry that is too old for the search, and the last one that cannot be decoded.
+    /// Index of the last entry that is too old for the search. The next field is the index of the last entry
+    /// that cannot be decoded.
     too_old: u64,
     unreadable: u64,
 }

@@ -24,13 +24,13 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 const GAP_FILLED_WITHIN: Duration = Duration::from_secs(900);
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Backoff between exchanges until both cities have countersigned.
+/// Backoff between exchanges of audit hashes with a partner city, until each city has signed the other's hash.
 const EXCHANGE_RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: EXCHANGE_INTERVAL };
 /// The longest pause for a partner that does not answer.
 const EXCHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The gaps in this node's audit log, each with when it was first seen, or `None` once it is acknowledged.
-/// Removed entries can be disguised as a gap, so an acknowledgement is not stored beside the files.
+/// The gaps in this node's audit log, each with when it was first seen, or `None` once it is acknowledged. Acknowledgements are
+/// kept only in memory: on disk, an intruder who removes entries could also acknowledge the resulting gap.
 #[derive(Debug, Default)]
 pub struct Gaps(BTreeMap<(u64, u64), Option<Instant>>);
 
@@ -39,7 +39,8 @@ fn is_overdue(seen: Option<Instant>) -> bool {
 }
 
 impl Gaps {
-    /// Notes the present gaps. Entries up to `complete_after` may never have been written.
+    /// Replaces the tracked gaps with `missing`. Entries up to index `complete_after` do not count as
+    /// missing, because they may never have been written.
     pub fn update(&mut self, missing: &[(u64, u64)], complete_after: Option<u64>) {
         let gaps = missing.iter().filter_map(|gap| Some((gap.0.max(complete_after?), gap.1)));
         let seen = |gap| (gap, self.0.get(&gap).copied().unwrap_or(Some(Instant::now())));
@@ -52,7 +53,7 @@ impl Gaps {
         Some(format!("the entries between {after} and {before} are missing"))
     }
 
-    /// Stops reporting the overdue gaps, because an auditor's verification shows them.
+    /// Stops reporting the overdue gaps as faults. Called after an auditor has requested a verification, whose result lists them.
     pub fn acknowledge(&mut self) {
         self.0.values_mut().filter(|seen| is_overdue(**seen)).for_each(|seen| *seen = None);
     }
@@ -64,7 +65,7 @@ pub struct AuditVerifier {
     proposer: Proposer,
     due: Instant,
     fault: Option<String>,
-    /// The last verification found an overdue gap.
+    /// Whether the last verification found entries that have been missing for too long.
     has_gap: bool,
 }
 
@@ -119,7 +120,7 @@ impl Service for AuditVerifier {
 pub struct Countersigner {
     cluster: Arc<dyn Cluster>,
     proposer: Proposer,
-    /// The next exchange under each treaty, and the pause before it.
+    /// For each treaty, when audit hashes are next exchanged, and the length of the current pause.
     due: BTreeMap<ResourceId, (Instant, Duration)>,
 }
 
@@ -128,7 +129,7 @@ impl Countersigner {
         Self { cluster, proposer, due: BTreeMap::new() }
     }
 
-    /// Returns the pause before the next exchange.
+    /// Exchanges audit hashes with one partner city, and returns the pause before the next exchange.
     async fn exchange(&self, treaty: ResourceId) -> Duration {
         let longer = EXCHANGE_RETRY.after(self.due.get(&treaty).map(|(_, pause)| *pause));
         match self.store(treaty).await {

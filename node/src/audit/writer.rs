@@ -26,7 +26,7 @@ pub const ALL_BYTES_MAX: u64 = 2 << 30;
 pub const FULL_BYTES: u64 = ALL_BYTES_MAX - 3 * FILE_BYTES;
 /// Age at which a new file is started in a quiet city, so that old entries can expire on time.
 const FILE_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Free space reserved for the city's own log and for guests, in bytes.
+/// Free disk space that the audit log leaves for the Raft log and for guests, in bytes.
 const FREE_MIN: u64 = 256 << 20;
 /// Size of a write batch, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -142,7 +142,7 @@ impl Writer {
         };
         if !follows || starts_file || self.file.as_ref().is_none_or(is_full) {
             self.write();
-            // Entries that could not be written count as missing too.
+            // Check for a gap again: if the write above failed, it dropped the pending entries.
             let follows = self.end.head == Some(before);
             if let Err(error) = self.begin(index, Beginning { head: before, follows }) {
                 self.tell(Some(error.to_string()));

@@ -8,7 +8,7 @@
 //! | project | `settings.json`, `images/DIGEST` |
 //! | city | `state.backup`, `passwords.json`, `audit/NAME`, `images/DIGEST` |
 //!
-//! A VM's disk that was never placed is not among the manifest's volumes: it equals its image, or is empty.
+//! A VM's disk that was never placed on a server is not among the manifest's volumes: it equals its image, or is empty.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ pub struct About {
     pub backup: BackupDescription,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<SavedDatabase>,
-    /// The names of the files below [`AUDIT`], in the order of their installation.
+    /// The names of the audit log files below [`AUDIT`], in the order in which a rebuild must install them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audit: Vec<String>,
 }

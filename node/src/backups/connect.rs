@@ -22,17 +22,18 @@ use scp_model::{
 use super::Backups;
 use crate::{encryption::await_project_key, secrets};
 
-/// A connection to a backup location. Concurrent jobs need one each, because a relay records only one error.
+/// A connection to a backup location. Concurrent jobs need one each, because the local relay through which
+/// restic reaches some locations records only one error.
 #[derive(Clone)]
 pub struct Connection {
     pub access: Access,
     pub remote: Remote,
     relay: Option<Arc<Relay>>,
-    /// The repository whose damage [`Self::run`] reports.
+    /// If set, [`Self::run`] reports any corrupt data that it encounters as damage to this repository.
     watched: Option<Arc<(Backups, RepositoryKey)>>,
 }
 
-/// What a location offers besides restic's commands.
+/// Direct access to a bucket or a partner city, for operations that restic lacks, such as object locks.
 #[derive(Clone)]
 pub enum Remote {
     None,
@@ -68,7 +69,8 @@ impl Connection {
         Ok(Self { access, remote, relay: None, watched: None })
     }
 
-    /// A relayed connection to a partner's storage, or to the history of a bucket.
+    /// Connects restic to `storage` through a local REST server (the relay). Used for a partner city's
+    /// storage, and for a bucket's version history.
     pub async fn relayed(storage: Arc<dyn Storage>, workspace: &Workspace) -> Result<Self> {
         let relay = Arc::new(Relay::start(storage).await.context("the backup relay cannot listen")?);
         let access = Access::rest(relay.url(), relay.clone(), workspace);
@@ -110,7 +112,7 @@ impl Connection {
 }
 
 impl Backups {
-    /// Opens a repository for reading or maintenance. Pass each call of the engine to [`Connection::run`].
+    /// Opens a repository for reading or maintenance. Wrap each restic call in [`Connection::run`].
     pub async fn open(&self, key: &RepositoryKey) -> Result<OpenRepository> {
         self.open_repository(key, None).await
     }
@@ -131,7 +133,8 @@ impl Backups {
         Ok(self.proposer.command(Actor::Node(node), command).boxed().await?.result?)
     }
 
-    /// Opens a repository for new backups: each part for a partner city is checked against the residency rules.
+    /// Opens a repository for new backups. Each piece of data that is sent to a partner city is checked
+    /// against the data residency rules.
     pub async fn open_to_send(&self, key: &RepositoryKey) -> Result<OpenRepository> {
         self.open_repository(key, Some(key.clone())).await
     }
@@ -179,7 +182,7 @@ impl Backups {
         Ok(OpenRepository { connection, target, repository })
     }
 
-    /// The identity of a target is the text of [`Target::id`].
+    /// Connects to the target called `name`. Its [`Target::id`] is parsed from the `identity` that the state stores.
     async fn connect_target(
         &self,
         name: &Name,
@@ -227,8 +230,8 @@ impl Backups {
         serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))
     }
 
-    /// Returns a view of all files with their arrival times, or `None` if a client of the location can set
-    /// those times.
+    /// Returns a view of all of the target's files with their upload times. Returns `None` for folders and
+    /// SFTP, where a client could forge those times.
     pub(super) fn history(&self, access: &TargetAccess) -> Result<Option<Arc<dyn Storage>>> {
         let storage: Arc<dyn Storage> = match &access.location {
             TargetLocation::S3 { .. } => {

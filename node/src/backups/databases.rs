@@ -21,7 +21,7 @@ use super::{
 /// Maximum lag of the log archive. The primary archives its log every minute.
 const ARCHIVE_LAG_MS_MAX: u64 = 15 * MINUTE_MS;
 
-/// A database's archive, with a state that was read after its listing.
+/// The listing of a database's full backups and logs, with the city's state as read after that listing.
 struct Archive {
     id: ResourceId,
     listing: Arc<ArchiveListing>,
@@ -49,7 +49,8 @@ impl Saver<'_> {
         backups.proposer.raft.linearizable().await?;
         let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
         let (known, sent) = (spec(&archive.state, id)?, self.sent(&archive.state));
-        // A backup needs a snapshot of its own, even if log shipping has just sent everything.
+        // A due backup (one with a ticket) needs its own restic snapshot, even if log shipping has just sent
+        // everything. Force one by treating the last millisecond as unsent.
         let overlap_ms = u64::from(self.ticket.is_some());
         let basis =
             sent.map(|it| ChainRange { until: Timestamp(it.until.0.saturating_sub(overlap_ms)), ..it });
@@ -60,7 +61,7 @@ impl Saver<'_> {
         }
         let oldest = chains.first().map(|it| it.range.started_at);
         let entry = match self.send(&archive, chains).await {
-            // A later full backup does not need the file that is damaged.
+            // A source file is unreadable. Retry from a later full backup, which does not depend on the older files.
             Err(error) if matches!(error.downcast_ref::<Error>(), Some(Error::Source { .. })) => {
                 let mut later = archive.listing.chains(known, None, backups.now())?;
                 later.retain(|it| Some(it.range.started_at) > oldest);
@@ -84,16 +85,16 @@ impl Saver<'_> {
         ranges.max_by_key(|it| (it.started_at, it.until))
     }
 
-    /// The earliest time that the first chain must cover, so that it matches the newest backup of each
-    /// application that uses the database.
+    /// The earliest time to which the database must be restorable from the target, so that it can be restored
+    /// together with the newest backup of each application that uses it.
     fn needed_from(&self, state: &State, now: Timestamp) -> Timestamp {
         let Some(history) = state.backup_history(&self.job.key) else { return now };
         let users = history.objects().into_iter().filter(|it| it.uses.contains(&self.item));
         users.filter_map(|it| Some(history.entries(it.subject).last()?.backup.at)).fold(now, Timestamp::min)
     }
 
-    /// Sends the chains to the target. Reports each snapshot to the state, except the last, which is
-    /// returned.
+    /// Sends each chain (a full backup with its subsequent log) to the target. Reports each resulting
+    /// snapshot to the state, except the last, which is returned.
     async fn send(&self, archive: &Archive, chains: Vec<Chain>) -> Result<CatalogEntry> {
         let (Archive { id, listing, state }, mut last) = (archive, None);
         let open = self.job.open().await?;

@@ -20,7 +20,7 @@ use super::{
     maintain::IDS_MAX,
 };
 
-/// Maximum number of entries at a time. An entry has a few hundred bytes.
+/// Maximum number of catalog entries in one report to the state. An entry has a few hundred bytes.
 const ENTRIES_MAX: usize = 100;
 
 /// Whether a snapshot was saved by this city, or by a city from which this one was rebuilt.
@@ -58,7 +58,8 @@ impl Job {
         unknown.retain(|it| !known.knows(&it.id) && !known.is_broken(&it.id) && is_own(&state, it));
         let unknown = Box::pin(self.trusted(unknown)).await?;
         if !gone.is_empty() {
-            // Another disk of this city may have been mounted since the last probe.
+            // Verify the target's identity before reporting snapshots as gone: another backup disk of this
+            // city may have been mounted at the same path since the last probe.
             self.confirm_target(Duration::ZERO).await?;
         }
         for batch in gone.chunks(IDS_MAX) {
@@ -83,16 +84,16 @@ impl Job {
         Ok(())
     }
 
-    /// Whether the job checks the repository for damage. It does not while deletions in the target are on
-    /// hold, because no repair would follow and another city may be pruning.
+    /// Whether the job checks the repository for new damage. It does not while deletions in the target are
+    /// suspended, because no repair could follow, and another city may be pruning the repository.
     fn looks_for_damage(&self) -> bool {
         let state = self.backups.state();
         state.deletion_hold(&self.key.target).is_none()
             && state.backups.repositories.get(&self.key).is_some_and(|it| it.status.damage.is_none())
     }
 
-    /// Adds unknown snapshots to the catalog, and returns those that are proven incomplete. Snapshots with
-    /// lost or corrupt data are left to the repository check.
+    /// Adds unknown snapshots to the catalog, and returns those that are definitely unfinished. Snapshots
+    /// with lost or corrupt data are left to the repository check.
     async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Digest>> {
         let OpenRepository { connection, repository, .. } = open;
         let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
@@ -105,8 +106,8 @@ impl Job {
         let mut chains = BTreeMap::<Vec<String>, BackupDescription>::new();
         while let Some(snapshot) = unknown.pop() {
             let backup = if let Some(newest) = chains.get(&snapshot.tags) {
-                // Undeleting a repository brings back thousands of superseded log shipments. Add them to the
-                // catalog without reading them, and let them expire.
+                // A newer snapshot of the same database log supersedes this snapshot. Undeleting a repository brings
+                // back thousands of these, so add them to the catalog without reading them, and let them expire.
                 BackupDescription { at: snapshot.time, data_bytes: 0, ..newest.clone() }
             } else {
                 match connection.run(reader.is_complete(snapshot.id)).await {

@@ -98,8 +98,8 @@ impl Work {
 
     /// Whether this work cannot start beside `running` in the same repository.
     pub(super) fn waits_for(self, running: Self) -> bool {
-        // These need restic's exclusive lock. `Index` is included because its listing could misjudge a
-        // snapshot that is about to be reported or replaced.
+        // These kinds of work need restic's exclusive lock. `Index` also runs alone, because its comparison
+        // with the catalog could misjudge a snapshot that another job is about to report or replace.
         let is_exclusive =
             |work| matches!(work, Self::Remove | Self::Index | Self::Forget | Self::Repair | Self::Prune);
         let uses_restic = |work| !matches!(work, Self::Expire | Self::Lock | Self::ExtendLocks);
@@ -122,7 +122,8 @@ impl Work {
     pub(super) fn interval(self) -> Duration {
         match self {
             Self::Expire | Self::Logs | Self::Lock => SHIPMENT_INTERVAL,
-            // Each log shipment supersedes a snapshot, so forget them in batches.
+            // Each upload of a database's log makes the previous snapshot obsolete. Let several accumulate
+            // for one `restic forget`.
             Self::Forget => 12 * SHIPMENT_INTERVAL,
             Self::Remove
             | Self::Index

@@ -40,7 +40,8 @@ impl Job {
 
     async fn report_task(&self, task: RepositoryTask, error: Option<anyhow::Error>) -> Result<()> {
         match error {
-            // Record no failure, so that the task stays due for a node that can reach the target.
+            // This node has lost its permission to run the job. Record no failure, so that the task stays due
+            // for a node that can reach the target.
             Some(error) if !self.is_permitted() => Err(error),
             error => {
                 let failure = error.map(|it| self.explain(self.key.owner(), &it));
@@ -72,7 +73,8 @@ impl Job {
         let expired = self.backups.state().snapshots_to_forget(&self.key);
         for batch in expired.chunks(IDS_MAX) {
             match connection.run(repository.forget(batch)).await {
-                // The repository is gone, unless the whole target is missing.
+                // If the repository is missing, its snapshots are gone too. But first rule out that the whole
+                // target is missing, as with an unmounted disk.
                 Err(Error::Missing) => self.confirm_target(Duration::ZERO).await?,
                 forgotten => forgotten.context("expired backups cannot be deleted")?,
             }
@@ -156,8 +158,8 @@ impl Job {
         self.target.report(TargetReport::Locks(TargetLocks { listed_at, until })).await
     }
 
-    /// Extends the target's locks. For a partner city, the probe does that. In a bucket, this also destroys
-    /// the deleted lock files that each probe leaves behind.
+    /// Extends the object locks that protect a bucket's files from deletion; for a partner city, the periodic probe
+    /// does that. Also permanently removes the deleted restic lock files that each probe leaves in the bucket.
     pub(super) async fn extend_locks(&self) -> Result<()> {
         self.confirm_target(PROBE_AGE_MAX).await?;
         self.lock_objects().await?;
@@ -183,8 +185,8 @@ impl Job {
         }
     }
 
-    /// Erases the repository. Returns when to check again, if locks still retain data. Only the first call
-    /// needs the project's key.
+    /// Erases the repository. Returns when to check again, if object locks still prevent the removal of some
+    /// data. Only the first call needs the project's key.
     async fn erase(&self) -> Result<Option<Timestamp>> {
         let (is_first, name) = (self.status().locked_until.is_none(), repository_name(self.key.project));
         if is_first && self.has_key() {

@@ -43,7 +43,8 @@ pub(super) struct TargetHandle {
     last: Mutex<Option<Probed>>,
 }
 
-/// A target's last request time and its settings. When either changes, probes and paused jobs become due.
+/// When a backup run was last requested for a target, and the target's settings. When either changes, probes
+/// and paused jobs become due.
 pub(super) type Trigger = (Timestamp, TargetSettings);
 
 pub(super) fn trigger(target: &BackupTarget) -> Trigger {
@@ -70,7 +71,7 @@ impl TargetHandle {
             == (&other.identity, &other.location, &other.credentials)
     }
 
-    /// The target's current record.
+    /// Reads the target from the current state.
     pub(super) fn record(&self) -> Result<BackupTarget> {
         let target = self.backups.state().backups.targets.get(&self.name).cloned();
         target.filter(|it| self.is_for(it)).with_context(|| message::unknown_target(&self.name).english())
@@ -116,14 +117,14 @@ impl TargetHandle {
         *last = Some(probed.clone());
         let target = self.record()?;
         let stored = target.reach.get(&me).map(|it| it.fault.as_ref());
-        // The state truncates the fault's text, so comparing it could always differ. Compare the text only
-        // for a new probe result.
+        // Report the fault if its kind has changed. Compare its text only for a new probe result: the state
+        // truncates long texts, so they would differ, and be reported, at every call.
         let has_kind = stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|it| it.kind));
         if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }
-        // Only one node reports the protection, because nodes could disagree: a folder can be a local disk on
-        // one server and a mount on another.
+        // Only one node reports how well the target protects backups against loss, because nodes could
+        // disagree: a folder can be a local disk on one server and a network mount on another.
         let city = RepositoryKey { target: self.name.clone(), project: None };
         if let Some(protection) = probed.protection
             && is_new
@@ -164,13 +165,13 @@ impl TargetHandle {
         }
     }
 
-    /// Whether the pending recovery needs this target.
+    /// Whether a rebuilt city still has to recover its data from this target.
     fn is_awaited(&self) -> bool {
         self.backups.state().backups.lineage.recovery.as_ref() == Some(&self.name)
     }
 
-    /// Makes one probe attempt. A target that is paused, or needed by a pending recovery, is only read, so
-    /// its protection is not determined.
+    /// Makes one probe attempt, and returns how well the target protects backups against loss. That is `None`
+    /// for a target that is paused or needed by a pending recovery, because such a target is only read.
     async fn attempt(&self, settings: &TargetSettings) -> Result<Option<TargetProtection>> {
         let (connection, target) = self.backups.connect(&self.name).await?;
         revive_identity(&self.backups, &self.name, &connection).boxed().await?;

@@ -67,8 +67,8 @@ fn target_error(error: Error) -> io::Error {
     io::Error::new(if is_temporary { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other }, error)
 }
 
-/// Converts an error. A missing city's secret becomes `HostUnreachable`, because it is temporary on a server
-/// that has just started.
+/// Converts an error to an I/O error. If this node lacks the city's secret, the kind is `HostUnreachable`,
+/// which marks it as temporary: the server may have just started.
 fn node_error(error: anyhow::Error) -> io::Error {
     let is_locked = error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked);
     let kind = if is_locked { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other };
@@ -118,7 +118,7 @@ impl BackupReader for RepositoryReader {
 }
 
 impl Snapshot {
-    /// Wraps a read so that it ends at the first error, or when the relay is refused.
+    /// Wraps a stream from restic so that it ends at the first error, including a refusal by the storage behind the relay.
     fn supervised<T: Send + 'static>(
         &self,
         items: BoxStream<'static, engine::Result<T>>,

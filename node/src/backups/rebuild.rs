@@ -24,15 +24,15 @@ use super::{
 };
 use crate::secrets;
 
-/// Derives the label of a recovery key. This is a stored format. Using the public key itself would let a
-/// target's owner forge a backup that the recovery code opens.
+/// Derives the label that identifies a recovery key in a target. This is a stored format. It is a hash,
+/// because with the public key itself, the target's owner could forge a backup that the recovery code opens.
 fn label_of(recovery_key: PublicKey) -> String {
     Digest(Sha256::new_with_prefix("scp recovery label").chain_update(recovery_key.0).finalize().into())
         .to_string()
 }
 
-/// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`,
-/// unless the newest entry already has it. Removes the entries that no backup needs.
+/// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`. If
+/// the newest stored copy is already for that code, removes older copies that no backup needs instead.
 pub async fn store_recovery_key(
     backups: &Backups,
     name: &Name,
@@ -68,8 +68,9 @@ fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     repository.catalog.values().map(|it| it.backup.at).min()
 }
 
-/// Finds the label of a recovery key that no backup needs any more. An entry covers the backups up to the
-/// next entry. A label can recur, because a rebuild can reactivate an earlier recovery code.
+/// Finds the label of a recovery key that no backup needs any more. Each of `entries` is a password encrypted
+/// for one recovery key, and is needed by the backups made before the next entry. A label can recur, because
+/// a rebuild can reactivate an earlier recovery code.
 fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
     let (past, needed) = entries.split_at(entries.iter().rposition(|it| it.time <= oldest_state)?);
     past.iter()
@@ -87,8 +88,8 @@ async fn revive(connection: &Connection, repository: RepositoryName) -> engine::
     Ok(true)
 }
 
-/// Undeletes the repository that identifies a target, if that was requested, or if no server of a rebuilt
-/// city has reached the target yet.
+/// Undeletes the target's `recovery` repository, by which the target is identified. Does so only if an
+/// undelete was requested, or if no server of a rebuilt city has reached the target yet.
 pub(super) async fn revive_identity(
     backups: &Backups,
     name: &Name,
@@ -107,8 +108,8 @@ fn may_write(state: &State, key: &RepositoryKey) -> bool {
 }
 
 impl Job {
-    /// Prepares a repository inherited from the lost city for its first listing. Does nothing for other
-    /// repositories.
+    /// In a rebuilt city, prepares a repository that the lost city wrote for its first listing: undeletes its
+    /// files and breaks its restic locks. Does nothing for other repositories.
     pub(super) async fn take_over(&self) -> Result<()> {
         let (state, key) = (self.backups.state(), &self.key);
         if !state.is_inherited(key) {
@@ -209,7 +210,8 @@ impl Job {
 }
 
 impl Backups {
-    /// The password of a repository whose project's key the state lacks.
+    /// Returns the stored password of a repository that was discovered after a rebuild. That password cannot
+    /// be derived, because the state lacks the project's key.
     pub(super) fn discovered_password(&self, state: &State, key: &RepositoryKey) -> Result<Option<String>> {
         let sealed = state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref());
         let Some(sealed) = sealed else { return Ok(None) };

@@ -65,7 +65,8 @@ struct Search<'a> {
     warnings: Vec<String>,
 }
 
-/// Reads the backup. `export` is read only if the request has no address.
+/// Reads the city's state from the backup target at the request's address. If the request has no address,
+/// reads it from the uploaded `export` instead.
 pub async fn read(
     daemon: &Daemon,
     request: &LocalRebuild,

@@ -20,7 +20,7 @@ use super::{
     settings,
 };
 
-/// Extra wait after a lease expires, because its holder notices that only in its next round.
+/// Extra wait after another node's lease on a repository expires, because that node only checks its lease periodically.
 const LEASE_MARGIN: Duration = Duration::from_secs(10);
 
 impl Job {
@@ -39,8 +39,9 @@ impl Job {
         self.save_items(items).await
     }
 
-    /// Lists the databases whose logs are due to be shipped. Log shipping needs a successful backup first, so
-    /// while a long backup run is in progress, this job makes those backups too.
+    /// Lists the databases whose logs are due to be shipped. A database needs a successful backup before its
+    /// log can be shipped. If a long backup run is delaying that backup, the database is listed with a
+    /// `BackupTicket`, so that this job makes the backup.
     fn shipments(&self) -> Vec<(Subject, Option<BackupTicket>)> {
         let (state, now, run) = (self.backups.state(), self.backups.now(), self.activity_of(Work::Backups));
         let (mut items, mut shipped) = (Vec::new(), Vec::new());
@@ -65,8 +66,8 @@ impl Job {
         if state.may_send_backups(&self.key, me, self.backups.now()) {
             return Ok(());
         }
-        // Wait out the lease of the previous worker, which may be cut off but still initializing this
-        // repository. The city's repository is exempt, because it is initialized with the target.
+        // Wait until the lease of the node that last worked on this repository has expired: that node may be cut off
+        // but still initializing it. The city's repository is exempt, because it is initialized with the target.
         let repository = state.backups.repositories.get(&self.key).filter(|_| self.key.project.is_some());
         if repository.is_some_and(|it| it.catalog.is_empty() && it.status.worker.is_some()) {
             sleep(LEASE + LEASE_MARGIN).await;
@@ -89,7 +90,8 @@ impl Job {
                 self.target.probe(Duration::ZERO).await?;
             }
             stalled = cause.filter(|it| matches!(it, Error::Unreachable(_)));
-            // Record no failure, so that the items stay due for a node that can reach the target.
+            // If this node has lost its permission to run the job, record no failure, so that the items stay
+            // due for a node that can reach the target.
             if !self.is_permitted() {
                 return Err(error);
             }
@@ -106,7 +108,7 @@ impl Job {
 pub(super) struct Saver<'a> {
     pub(super) job: &'a Job,
     pub(super) item: Subject,
-    /// `None` when only shipping a database's log.
+    /// Issued by the state for a due backup, and returned with its result. `None` when only shipping a database's log.
     pub(super) ticket: Option<BackupTicket>,
 }
 
@@ -136,8 +138,8 @@ impl Saver<'_> {
         entries
     }
 
-    /// Chooses restic's parent snapshot, whose unchanged files are not read again: the newest snapshot,
-    /// preferably of the same chain.
+    /// Chooses restic's parent snapshot, whose unchanged files are not read again. That is the newest
+    /// snapshot; for a database, preferably one based on the same full backup.
     pub(super) fn parent(&self, about: &About) -> Option<Digest> {
         let (state, start) = (self.job.backups.state(), about.backup.chain.as_ref().map(|it| it.started_at));
         let earlier = self.earlier(&state).into_iter();

@@ -1,7 +1,7 @@
 //! The service that starts, supervises and cancels the [jobs](super::job) of this node.
 //!
 //! # Guarantees
-//! - A round waits for no target, and targets share no job slots.
+//! - The service's loop never waits for a target, and targets share no job slots.
 //! - A job ends when the state no longer permits it, or [`LEASE`] after this node last knew that its state is current.
 //! - Log shipments run beside backups and checks. A prune or a repair of their repository delays them.
 
@@ -35,7 +35,8 @@ use super::{
 };
 use crate::{freshness::is_caught_up, services::Service};
 
-/// Duration of a backup worker's lease. It is longer than a Raft election on slow disks.
+/// How long this node's backup jobs may continue after its state was last confirmed as up to date. It is
+/// longer than a Raft election on slow disks.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of periodic planning, which scans the city. Planning also follows each change of the backup
@@ -54,7 +55,7 @@ pub struct BackupService {
     fresh: watch::Receiver<Option<Instant>>,
     applied: watch::Receiver<u64>,
     workers: BTreeMap<Name, Worker>,
-    /// The backup tables as of the last round.
+    /// The state's backup tables as of the last reconciliation.
     tables: BackupTables,
 }
 
@@ -71,7 +72,7 @@ struct Worker {
 
 #[derive(Default)]
 struct Record {
-    /// When the job last started; `None` if the interval does not apply.
+    /// When the job last started. `None` lets it start again without waiting for its minimum interval.
     started: Option<Instant>,
     failure: Option<Failure>,
 }
@@ -88,8 +89,8 @@ impl BackupService {
         Self { backups, fresh, applied, workers: BTreeMap::new(), tables: BackupTables::default() }
     }
 
-    /// Removes restic's cache of the projects whose last repository has ended since the last round. The cache is encrypted, so a
-    /// failure only wastes space.
+    /// Removes restic's cache of the projects whose last repository was removed since the last
+    /// reconciliation. The cache is encrypted, so a failure only wastes space.
     async fn remove_caches(&self, state: &State) {
         let before: Vec<ProjectId> = self.tables.repositories.keys().filter_map(|it| it.project).collect();
         for project in before {

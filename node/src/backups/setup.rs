@@ -53,12 +53,13 @@ pub(super) fn protection(remote: &Remote, folder: Option<FolderInfo>, lock_s: u6
 }
 
 impl Backups {
-    /// Like [`lock_period_s`], but the target of a vault is locked for the vault's whole retention.
+    /// Like [`lock_period_s`], but if the location is a vault in a partner city, deleted files are retained
+    /// for the vault's whole retention period.
     pub(super) fn lock_s(&self, location: &TargetLocation, retention: BackupRetention) -> u64 {
         self.state().vault_at(location).map_or(lock_period_s(retention), |(_, vault)| vault.settings.keep_s)
     }
 
-    /// Starts or polls a test. Returns `None` while it is still running.
+    /// Starts or polls the test of a backup location. Returns `None` while the test is still running.
     pub async fn test(&self, test: &TargetTest) -> Option<Outcome> {
         timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()
     }
@@ -94,7 +95,8 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {}
     }
     let connection = backups.connect_location(&location, &credentials, None).await?;
-    // Undelete first: a requested undelete may have been waiting for these credentials.
+    // If the location is a known target, perform any pending undelete before the test. The undelete may have
+    // been waiting for these new credentials.
     let known = backups.state().backups.targets.clone();
     let name = known.iter().find(|(_, it)| it.access.location == location).map(|it| it.0.clone());
     if let Some(name) = name {
@@ -112,7 +114,8 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection, rotation })
 }
 
-/// Finds the rotation whose password opens a location. One without backups of this city gets the newest.
+/// Finds the key rotation from which the repository passwords at a location were derived. Returns the newest
+/// rotation if the location has no backups of this city.
 async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> {
     let state = backups.state();
     let newest = state.keys.rotation();
@@ -132,13 +135,13 @@ async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> 
     Ok(newest)
 }
 
-/// Returns `None` if the city does not have this target.
+/// Returns the key rotation that the state records for a target's passwords, or `None` if the city does not have this target.
 fn known_rotation(backups: &Backups, target: &Target) -> Option<u64> {
     let (state, identity) = (backups.state(), target.id().to_string());
     state.backups.targets.values().find(|it| it.access.identity == identity).map(|it| it.access.rotation)
 }
 
-/// Returns `None` if the location is not a target.
+/// Looks for an existing backup target at the location. Returns `None` if there is none.
 async fn discover(connection: &Connection) -> Result<Option<Target>> {
     if let Remote::Bucket(bucket) = &connection.remote {
         let Some(status) = bucket.inspect().await? else { return Ok(None) };
@@ -150,7 +153,7 @@ async fn discover(connection: &Connection) -> Result<Option<Target>> {
     }
 }
 
-/// Returns the target, and the rotation of its passwords.
+/// Prepares the location for backups. Returns the target, and the key rotation from which its passwords are derived.
 async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Result<(Target, u64)> {
     match &connection.remote {
         Remote::Bucket(bucket) => bucket.prepare().await?.require_lock()?,
@@ -163,7 +166,8 @@ async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Res
     {
         let probed = connection.run(target.probe()).await;
         return match probed {
-            // Accept a full target, or its retention could never be shortened.
+            // Accept a target that is out of space. Changing a target runs this test, so its retention could
+            // otherwise never be shortened.
             Ok(_) | Err(Error::Full(_)) => Ok((target, rotation)),
             Err(error) => Err(error.into()),
         };

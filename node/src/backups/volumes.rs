@@ -1,7 +1,7 @@
 //! Saves a volume, a share, or a VM with its disks and firmware.
 //!
 //! A VM's disks are captured at one instant by its server. If no server that is up has their heads, they are frozen one after
-//! another, and the backup has a consistency only if nothing can have written in between.
+//! another, and the backup counts as consistent only if nothing can have written in between.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -130,8 +130,8 @@ async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Captur
     }
 }
 
-/// Lists the item's volumes. Omits only those that were never placed, because a restore treats a missing
-/// volume as never placed.
+/// Lists the volumes to back up for an item. Only volumes that were never placed on a server may be omitted,
+/// because a restore assumes that a volume missing from the backup was never written.
 fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
     state.saved_object(item).context("it was deleted")?;
     let mut ids: Vec<ResourceId> = match item {

@@ -57,7 +57,7 @@ const ENDING: &str = ".backup";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     pub city: Name,
-    /// The state's time.
+    /// The time of the last command applied to the saved state.
     pub made_at: Timestamp,
     pub index: u64,
     /// Release of the program that wrote the backup.

@@ -45,7 +45,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes to query, which is the maximum number of voters.
 const ASKED_MAX: usize = 6;
-/// A node that reaches hardly any other for this long after its start uses its own clock from then on.
+/// If a node cannot reach a majority of the nodes within this time after its start, it trusts its clock
+/// without their confirmation.
 const ALONE_FOR: Duration = Duration::from_secs(10);
 /// The first proposals after a start wait this long for the clock's confirmation, which usually takes milliseconds.
 const FIRST_PROPOSAL_WAIT: Duration = Duration::from_secs(2);
@@ -61,14 +62,14 @@ pub struct CityClock {
 struct Known {
     /// The city's confirmed time, and the instant at which it was valid.
     confirmed: Option<(Timestamp, Instant)>,
-    /// The time of the last applied command, and the instant at which this node first had something to
-    /// propose.
+    /// The baseline for estimating the city's time until the clock is confirmed: the state's time at this
+    /// node's first proposal, and the instant of that proposal.
     begun: Option<(Timestamp, Instant)>,
     /// When this node first had something to propose.
     first_proposal: Option<Instant>,
     /// How far the local clock is ahead of the city's time, or 0 if it is correct.
     ahead_ms: i64,
-    /// Whether a majority of the nodes took part in the confirmation.
+    /// Whether the time was confirmed by comparing the clocks of a majority of the nodes.
     by_most: bool,
 }
 
@@ -95,7 +96,7 @@ impl CityClock {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This server's raw clock, right or wrong, which is what other nodes request.
+    /// This server's uncorrected clock, which is what other nodes get when they compare clocks.
     pub fn own(&self) -> Timestamp {
         self.own.now()
     }
@@ -223,8 +224,8 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
         awaited -= usize::from(is_up(node));
         answers.extend(off.map(|off| (node, off)));
     }
-    // Require most of the nodes that could be queried. A node that hears from no other learns nothing new
-    // about the time.
+    // Require answers from a majority of the nodes that could be queried, counting this node. An isolated
+    // node has nothing to check its clock against.
     let by_most = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;
     if !by_most && (proposer.clock.is_confirmed() || !may_be_alone) {
         return;
@@ -242,9 +243,9 @@ async fn off_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> 
     i64::try_from(i128::from(time.0) - i128::from(own.now().0)).ok()
 }
 
-/// Queries a node's time, falling back to a certificate renewal. If a wrong clock makes our certificate seem
-/// expired, a renewal is the only request allowed. The new certificate shows its time of issue, even if a
-/// node of the previous release issued it.
+/// Queries a node's time. If a wrong clock makes our certificate seem expired, the only request allowed is a
+/// certificate renewal, so fall back to that and read the new certificate's time of issue. This also works
+/// with nodes of the previous release.
 async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
     if let Ok(time) = wire::call(transport, node, GetClock {}, ASK_TIMEOUT).await {
         return Some(time);
@@ -254,9 +255,9 @@ async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
     Some(Certificate::parse(&renewed).ok()?.issued_at())
 }
 
-/// Computes the correction for the local clock; 0 if it is accurate. `offs` has how far each clock is ahead
-/// of the local one, including its own 0. `passed` is the city's time as such an offset: a clock far behind
-/// it is wrong, unless a majority agrees with that clock.
+/// Computes the correction for the local clock; 0 if it is accurate. `offs` has each node's clock offset from
+/// the local clock, including this node's 0. `passed` is the offset of the time that the city has already
+/// reached: a clock far behind that time is wrong, unless a majority agrees with that clock.
 fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
     let bound = OFF_MS_MAX.cast_signed();
     offs.sort_unstable();
@@ -267,8 +268,8 @@ fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
     if off.abs() <= bound { 0 } else { off }
 }
 
-/// Sets the city's time back once the clocks are right, if a clock that was ahead founded the city or
-/// advanced its time.
+/// Sets the city's time back if it is far ahead of the confirmed clocks. That happens after a server whose
+/// clock was ahead founded the city or dated a command.
 async fn correct_time(proposer: &Proposer) {
     let (state, now) = (proposer.published.state(), proposer.clock.now());
     let leads = proposer.raft.status().borrow().role == Role::Leader;

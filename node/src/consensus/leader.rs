@@ -37,8 +37,8 @@ use crate::{
 
 /// The scheduler runs at least this often; a node's death is noticed at this resolution.
 pub const ROUND: Duration = Duration::from_millis(200);
-/// Minimum interval between the starts of two rounds, so that a busy log does not trigger a round for each
-/// entry.
+/// Minimum interval between the starts of two scheduler runs, so that a busy log does not trigger a run for
+/// each entry.
 const PACE: Duration = Duration::from_millis(10);
 /// A node that is silent for this long is reported to the scheduler as suspect. This spans several probes, so
 /// that one lost packet is not enough.
@@ -99,7 +99,7 @@ impl Leader {
             let before = self.proposer.published.state();
             let proposed = self.round(leader_since).await;
             let wait = async {
-                // A round that changed something is followed at once by the next.
+                // Wait only if the scheduler changed nothing; otherwise run it again immediately.
                 if proposed == 0 {
                     let _ = tokio::time::timeout(ROUND, self.machines_change(&before, &mut applied)).await;
                 }
@@ -121,8 +121,8 @@ impl Leader {
         while applied.changed().await.is_ok() && self.proposer.published.state().has_machines_of(before) {}
     }
 
-    /// Delays the evacuation of nodes that went down in a city-wide outage. Adds the holds to this round's
-    /// copy of the state, and returns the commands that replicate them.
+    /// Delays the evacuation of nodes that went down in a city-wide outage. Records each delay (hold) in the
+    /// scheduler's copy of the state, and returns the commands that replicate them.
     fn hold_evacuations(&self, state: &mut State, now: Timestamp) -> Vec<Command> {
         let contact = self.contact.borrow();
         let down =
@@ -143,7 +143,7 @@ impl Leader {
         commands
     }
 
-    /// Runs one round and returns how many commands took effect.
+    /// Runs the scheduler once, and returns how many of its commands took effect.
     async fn round(&self, leader_since: Timestamp) -> usize {
         let state = self.proposer.published.state();
         if self.power.is_of_city() {
@@ -212,8 +212,8 @@ pub async fn suspicions(observer: &Observer, state: &State, silences: &[(NodeId,
         let observers = if is_due { observer.ask(*node, ASK_TIMEOUT).await } else { vec![] };
         // Read the silence again: the node may have responded while the others were queried.
         let silence = observer.silence(*node)?;
-        // Cap an excused node's silence, so that it is not marked down. It remains suspect, so nothing is
-        // placed on it.
+        // If recent stalls under load explain the silence (`is_excused`), cap it so that the node is not
+        // marked down. The node remains suspect, so nothing is placed on it.
         let leader_silence_ms = if is_excused { silence.min(SILENCE_LEADER_MS - 1) } else { silence };
         Some(Suspicion { node: *node, evidence: Evidence { leader_silence_ms, observers } })
     }));

@@ -61,7 +61,7 @@ impl Published {
         self.applied.subscribe()
     }
 
-    /// Signals why this binary can no longer follow its city, once that happens.
+    /// Returns a receiver that is set if the city moves to a format level that this binary cannot read.
     pub fn too_new(&self) -> watch::Receiver<Option<TooNew>> {
         self.too_new.subscribe()
     }
@@ -130,15 +130,16 @@ impl scp_raft::Machine for Machine {
         }
         let proposal: Proposal =
             codec::from_payload(payload).expect("a committed entry of a known version is a proposal");
-        // This build knows every command that it can decode, but a simulation may be acting as an older
-        // release.
+        // A simulation may be acting as an older release, which must reject newer commands. A real build
+        // needs no such check, because it supports every command that it can decode.
         if self.release.known < Level::KNOWN {
             let needed = (self.release.level_of)(&proposal.command);
             if needed > self.release.known {
                 return Err(self.too_old(needed));
             }
         }
-        // This is the only command that can raise the level, possibly above what this build supports.
+        // Only `UpdateNode` can raise the city's format level, possibly above what this build supports, so
+        // keep the state from before it.
         let before = matches!(proposal.command, Command::UpdateNode(_)).then(|| self.state.clone());
         let applied = self.state.apply_logged(index, &proposal, payload);
         if let Some(before) = before

@@ -51,8 +51,8 @@ impl QuorumContact {
         self.leaders.extend(leader);
     }
 
-    /// Returns the hold that should delay a down node's evacuation after an outage, unless the node already
-    /// has it. `last_heard_ms` is the age of the node's last message.
+    /// Returns how long to delay a down node's evacuation after an outage, or `None` if no delay applies or
+    /// the state already records it. `last_heard_ms` is the age of the node's last message.
     pub(super) fn missing_hold(
         &self,
         node: &Node,

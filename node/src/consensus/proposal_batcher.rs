@@ -75,7 +75,7 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
             let answers = attempt_many(&raft, &*transport, entries).await;
             drop(place);
             for (caller, answer) in callers.into_iter().zip(answers) {
-                // The proposer may have gone away.
+                // Ignore the error: the caller may have stopped waiting.
                 let _ = caller.send(answer);
             }
         });

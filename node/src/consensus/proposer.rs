@@ -191,7 +191,7 @@ impl Proposer {
         let mut status = self.raft.status();
         status.mark_unchanged();
         let _ = tokio::time::timeout(PAUSE, status.changed()).await;
-        // Status also changes with every entry: do not spin on it.
+        // The Raft status also changes with every log entry, so sleep briefly to avoid a busy loop.
         tokio::time::sleep(PAUSE / 5).await;
     }
 }

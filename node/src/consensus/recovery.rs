@@ -124,8 +124,8 @@ pub async fn leads(member: &Member) -> Result<()> {
     Ok(())
 }
 
-/// Marks the `lost` nodes as down if they have been silent since `since`. No other node remains whose
-/// observations could be consulted.
+/// Marks the `lost` nodes as down if they have been silent since `since`. This node decides alone, because no
+/// other node remains to confirm the silence.
 pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Result<()> {
     let (proposer, me) = (&member.proposer, member.proposer.me());
     tokio::time::sleep_until(since + Duration::from_millis(SILENCE_MS_MIN)).await;

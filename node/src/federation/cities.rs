@@ -104,7 +104,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// See [`Cities::service`].
+/// The service that opens and closes links to partner cities according to the treaties. See [`Cities::service`].
 pub struct TreatyLinks {
     cities: Arc<Cities>,
     tended: BTreeMap<ResourceId, AbortOnDropHandle<()>>,
@@ -158,7 +158,7 @@ impl Service for TreatyLinks {
 impl Cities {
     /// Starts serving and querying other cities.
     pub fn open(&self, mesh: Mesh, proposer: Proposer, router: Router) {
-        // Ignore the results: each cell is set only once in the life of a member.
+        // Ignore the results: they fail only if the values are already set, and this is called only once.
         let _ = (self.mesh.set(mesh), self.proposer.set(proposer));
         self.router.store(Some(Arc::new(router)));
     }
@@ -393,7 +393,7 @@ impl Cities {
         let spec = Spec::Treaty(noted);
         let change =
             Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }));
-        // Rejected if an administrator changed the treaty meanwhile. The next round sees the new version.
+        // The change is rejected if an administrator changed the treaty meanwhile. The next attempt uses the new version.
         if let Err(error) = proposer.command(Actor::Leader(proposer.me()), change).await {
             tracing::debug!(%error, city = %resource.name, "the new addresses of a city were not noted");
         }

@@ -14,7 +14,7 @@ pub use scp_state::treaty::{Party, TreatyError, offer};
 /// Domain separator, which keeps a treaty signature from being valid for anything else that a node signs.
 const DOMAIN: &[u8] = b"scp treaty 1\0";
 
-/// The city that signs, with one of its nodes.
+/// The city that signs a treaty, and the node whose key makes the signature.
 pub struct Signer<'a> {
     pub identity: &'a Identity,
     pub city: Name,

@@ -84,7 +84,7 @@ pub struct Sampler {
     proposer: Proposer,
     engines: Engines,
     before: BTreeMap<Object, (Instant, Reading)>,
-    /// The number of the step that began with the last sample.
+    /// The time of the last sample, in sampling intervals (`STEP_MS`) since 1970.
     step: u64,
     rounds: u64,
 }
@@ -97,7 +97,7 @@ impl Sampler {
 
 impl Service for Sampler {
     const NAME: &str = "history";
-    /// Retry delay. It is longer than a sampling step, because an earlier retry would record one step twice.
+    /// Retry delay. It is longer than the sampling interval, because an earlier retry would record one interval twice.
     const RETRY: Duration = Duration::from_millis(2 * STEP_MS);
 
     async fn reconcile(&mut self) -> Result<()> {

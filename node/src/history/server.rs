@@ -9,7 +9,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// The sector size in `/proc/diskstats`, regardless of the disk's real sector size.
 const SECTOR_BYTES: f64 = 512.0;
 
-/// Reads the values in the order of a node's measures.
+/// Reads CPU, memory, disk space, disk I/O and network traffic, in the order that `scp_cluster::history` defines for a node.
 pub(super) fn read(data_dir: &Path) -> Reading {
     let text = |name: &str| fs::read_to_string(Path::new("/proc").join(name)).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| Path::new(class).join(name).join("device").exists();
@@ -39,7 +39,8 @@ fn sum(pairs: impl Iterator<Item = (f64, f64)>) -> Option<(f64, f64)> {
     pairs.reduce(|sum, it| (sum.0 + it.0, sum.1 + it.1))
 }
 
-/// The processors' busy seconds, and their number. The time of guests is part of `user`.
+/// Returns the CPUs' total busy seconds, and the number of CPUs. Guest time is not added, because
+/// `/proc/stat` includes it in `user`.
 fn processors(stat: &str) -> Option<(f64, f64)> {
     let [user, nice, system, _idle, _iowait, irq, softirq] =
         *numbers(stat.strip_prefix("cpu ")?).first_chunk()?;

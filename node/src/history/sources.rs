@@ -1,4 +1,4 @@
-//! Reads the load of what runs on this node. Each reading is in the order of its kind's measures.
+//! Reads the load of what runs on this node. Each reading is in the order of the metrics defined for its kind of object.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::chunks::Engines;
 
 /// Timeout for one object. A healthy source takes milliseconds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// Timeout for all objects of a kind, well within one step.
+/// Timeout for sampling all objects of a kind, well within one sampling interval.
 const SAMPLED_WITHIN: Duration = Duration::from_secs(10);
 /// Concurrent queries per kind. Limited because the agent's ops share libvirt's connection.
 const ASKED_AT_ONCE: usize = 4;

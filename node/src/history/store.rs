@@ -25,11 +25,11 @@ const CHECKED_BYTES: usize = SLOT_BYTES - 4;
 const CELL_BYTES: usize = 5;
 const CELLS: usize = 11;
 const KEPT_FOR: Duration = Duration::from_secs(HistoryRange::Week.step_s() * HistoryRange::Week.steps());
-/// Extra slots in the ring, so that writing the newest steps does not overwrite old ones that a query still
+/// Extra slots in the ring buffer, so that the newest samples do not overwrite old ones that a query still
 /// covers.
 const SPARE_SLOTS: u64 = 2;
 
-/// The mean of a measure's samples in one step, and their number.
+/// For each metric, the mean and the number of its samples in one time step.
 type Cells = [(f32, u8); CELLS];
 
 pub(super) struct Store {
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     const NODE: Object = Object::Node(NodeId(1));
-    /// A time that is on a step boundary in every range.
+    /// A time that is a multiple of the time step of every history range (hour, day and week).
     const START_S: u64 = 1_800_000_000;
 
     fn store() -> (tempfile::TempDir, Store) {

@@ -112,7 +112,7 @@ impl Admitter {
     async fn released(&self, node: NodeId) -> Result<(), JoinRefusal> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            // Afterwards this node has all that the leader has committed, including membership changes.
+            // Catch up with everything that the leader has committed, including membership changes.
             self.proposer
                 .raft
                 .linearizable()

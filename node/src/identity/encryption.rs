@@ -30,15 +30,15 @@ use crate::{
 
 /// Timeout of a call: long enough for a sync on a busy disk, or for an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for one attempt to unlock. After a power cut, the other servers should be up within it.
-/// Otherwise the round fails, and `status` counts the failure.
+/// Time limit for one attempt to obtain the city's secret. After a power cut, the other servers should be up
+/// within it. Otherwise the attempt fails, and `status` counts the failure.
 const UNLOCK_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between attempts to unlock, and between two reads of a state that keeps changing.
+/// Pause between attempts to obtain the city's secret. Also limits how often a rapidly changing state is read.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Interval of the check that detects a lost share of the city's secret, a new leader or a new voter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for a key. A project gets its key when its first volume is placed, and a node unlocks
-/// while it catches up.
+/// How long to wait for a project's key. It can be briefly missing: it is created only when the project's
+/// first volume is placed, and a restarted node must first obtain the city's secret.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -98,14 +98,14 @@ impl Peers {
     }
 }
 
-/// Handles [`StoreShare`].
+/// Stores this node's share of a new secret of the city, in response to [`StoreShare`].
 pub async fn store(custody: Arc<Custody>, share: Share) -> Result<(), Refusal> {
     let stored = tokio::task::spawn_blocking(move || custody.store(&share)).await;
     let stored = stored.map_err(std::io::Error::other).and_then(|stored| stored);
     stored.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
-/// Handles [`GetKeyPart`].
+/// Returns this node's share of the city's secret, or the secret itself, in response to [`GetKeyPart`].
 pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, check: Digest) -> Option<Part> {
     proposer.raft.linearizable().await.ok()?;
     let state = proposer.published.state();
@@ -175,10 +175,10 @@ impl Service for Unlocking {
 struct Dealing {
     peers: Peers,
     dealer: Dealer,
-    /// The state seen in the last round; `None` if this node was locked then, or the city has no recovery
-    /// code.
+    /// The state at the last reconciliation; `None` if this node lacked the city's secret then, or the city
+    /// has no recovery code.
     seen: Option<Arc<State>>,
-    /// The last logged fault of this node's share.
+    /// The last logged fault of this node's share of the city's secret.
     share_fault: Option<String>,
 }
 
@@ -229,7 +229,8 @@ impl Service for Dealing {
                 };
                 self.peers.until(|state| !is_same(state)).await;
             }
-            // Check again as soon as the city has a recovery code, because then this node is merely locked.
+            // Either the city has no recovery code, or this node lacks the city's secret. The latter is
+            // temporary, so retry as soon as there is a recovery code.
             None => self.peers.until(|state| state.keys.recovery_key.is_some()).await,
         }
     }

@@ -112,8 +112,8 @@ pub fn erase(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Empties a directory without following links or entering other file systems, because a share mounted there
-/// belongs to the city.
+/// Empties a directory without following links or entering other file systems, because a network share
+/// mounted there holds the city's data, not this server's.
 fn empty(dir: &Path) -> io::Result<()> {
     let device = dir.metadata()?.dev();
     for path in children(dir)? {

@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::{admit::located, machine::PROPOSAL_BYTES_MAX, proposer::Proposer};
 
 const FOUNDING_FILE: &str = "founding";
-/// Format version of the founding file, which contains a proposal.
+/// Format version of the founding file, which stores the `InitCity` proposal until it is applied.
 const FOUNDING_VERSION: u16 = 2;
 
 /// Default VM flavors of a new city. An administrator can change them.
@@ -101,7 +101,8 @@ pub fn prepare_again(
         id,
         ca_certificate: authority.certificate_pem().to_owned(),
         ca_key_sealed: authority.seal(&city_key)?,
-        // Do not trust the lost city's CAs here. Its documents are verified with its own CA.
+        // The rebuilt city must not trust the lost city's CAs. Documents that the lost city signed are
+        // verified separately, with that city's CA.
         former_authorities: Vec::new(),
         ..before.clone()
     };
@@ -122,7 +123,7 @@ pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
         .result?)
 }
 
-/// Completes a prepared founding. Does nothing if there is none.
+/// Completes the creation of a city that [`prepare`] began. Does nothing if no creation is pending.
 pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
     let path = data_dir.join(FOUNDING_FILE);
     let bytes = match std::fs::read(&path) {
@@ -140,7 +141,7 @@ pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// Discards a founding that will not be executed, because the server left.
+/// Discards the pending creation of a city, because the server has left it.
 pub fn forget(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FOUNDING_FILE);
     match std::fs::remove_file(&path) {

@@ -20,8 +20,8 @@ use crate::{
     wire::{self, GetCityKey, StoreCityKey},
 };
 
-/// Interval at which a node checks whether it has become a voter and lacks the city key. Until it has the
-/// key, the only copy may be on one disk.
+/// Interval at which a node checks whether it has become a voter and lacks the city key. It is short, because
+/// until the new voter has the key, the only copy may be on one disk.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,7 +33,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Issues a node certificate in PEM for the key that the node proved in its handshake.
+    /// Issues a node certificate in PEM for the key with which the node authenticated in its TLS handshake.
     pub fn issue(&self, public_key: PublicKey, profile: &NodeProfile) -> Result<String, String> {
         let authority = self.authority()?;
         let subject = Subject::of(public_key, profile);
@@ -73,7 +73,7 @@ impl Issuer {
         (identity.authority_der() == https.authority_der()).then(|| identity.authority_pem().to_owned())
     }
 
-    /// Handles [`StoreCityKey`]. Only voters may send it.
+    /// Stores the city key for a CA that is about to replace the current one ([`StoreCityKey`]). Only voters may send it.
     pub fn store_next_key(&self, from: NodeId, next: &StoreCityKey, raft: &Raft) -> Result<(), Refusal> {
         self.is_voter(from, raft)?;
         if self.directory.load_city_key_of(Some(next.authority)).is_ok_and(|key| key.is_some()) {
@@ -158,7 +158,7 @@ impl Issuer {
         }
     }
 
-    /// Handles [`GetCityKey`]. Only voters receive the key.
+    /// Returns the city key, which decrypts the CA's private key ([`GetCityKey`]). Only voters receive it.
     pub fn city_key_for(&self, asker: NodeId, raft: &Raft) -> Result<[u8; 32], Refusal> {
         self.is_voter(asker, raft)?;
         Ok(*self.city_key(&self.published.state()).map_err(not_here)?.bytes())
@@ -183,8 +183,8 @@ impl Issuer {
     pub(crate) async fn fetch_key(&self, raft: &Raft, transport: &dyn Transport) {
         let voters = raft.status().borrow().voters.clone();
         if voters.contains(&transport.node()) {
-            // Ask non-voters too. In a city of two, the only vote moves from one node to the other, so the
-            // key's holder may no longer be a voter.
+            // Ask non-voters too. A city of two nodes has one voter, so when that role moves, the node that
+            // has the key is a non-voter.
             let others = self.published.state().nodes.keys().copied().collect::<Vec<_>>();
             let others = others.into_iter().filter(|node| !voters.contains(node));
             let askable: Vec<NodeId> = voters.iter().copied().chain(others).collect();

@@ -40,7 +40,8 @@ pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError
     leave_without_loss(proposer, issuer, None, None).await
 }
 
-/// Like [`leave`], but refuses while the node's applications have queued mail, and can release a holder of backups.
+/// Like [`leave`], but refuses while the node's applications have queued mail. With `databases`, a node that
+/// stores database backups may leave if other nodes have all of their files.
 pub(crate) async fn leave_without_loss(
     proposer: &Proposer,
     issuer: &Issuer,

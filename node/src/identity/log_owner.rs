@@ -49,7 +49,7 @@ pub fn is_of(data_dir: &Path, city: CityId) -> bool {
     codec::decode::<CityId>(VERSION, &bytes, BYTES_MAX).is_ok_and(|noted| noted == city)
 }
 
-/// Whether this server has had a city's log that has not been properly removed since.
+/// Whether the marker file says that this server should have a Raft log.
 pub fn is_noted(data_dir: &Path) -> bool {
     data_dir.join(FILE).exists()
 }
@@ -71,7 +71,7 @@ pub fn log_is_gone(data_dir: &Path, raft_dir: &Path, name: &str) -> String {
     )
 }
 
-/// Waits until the previous membership has released the log.
+/// Waits until the Raft instance from before this server left its city has closed the log.
 pub async fn released(raft_dir: &Path) -> Result<()> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {

@@ -55,8 +55,8 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
     Some(Rejection::WrongState { subject: Subject::Node(node), state })
 }
 
-/// Refuses a removal that would lose backups of a database. The files are compared, because the state names a
-/// new holder before that has copied them.
+/// Refuses a node's removal if it has the only copy of a database's backup files. The actual files are
+/// compared, because the state lists a new node as storing the backups before that node has copied them.
 pub(crate) async fn check_backups(
     state: &State,
     databases: Option<&Databases>,
@@ -94,7 +94,7 @@ pub(crate) async fn check_backups(
     Ok(())
 }
 
-/// Whether that node reports that it holds the city key.
+/// Whether `voter` reports that it holds the city key.
 pub async fn holds_key(proposer: &Proposer, issuer: &Issuer, voter: NodeId) -> bool {
     if voter == proposer.me() {
         return issuer.has_key();

@@ -25,10 +25,10 @@ use crate::{
     wire::{self, CertifyHttps},
 };
 
-/// Interval between checks for due renewals. A check is cheap. Certificates last for days, but after a long
-/// outage the nodes can reach each other only once all have renewed.
+/// Interval between checks for due renewals. Although certificates last for days, it is short: a check is
+/// cheap, and after a long outage the nodes can reach each other only once all have renewed.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Pause between two reads of a state that keeps changing.
+/// Pause that limits how often a rapidly changing state is read.
 const PAUSE: Duration = Duration::from_millis(100);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// If no quorum confirms the time within this limit, the local clock is used.
@@ -56,7 +56,7 @@ pub struct NodeCertificates {
     issued_for: Names,
     https: Option<HttpsIdentity>,
     https_issued_for: Names,
-    /// The state seen in the last round, and the member list that is stored on disk.
+    /// The state at the last check. The next field is the member list that is stored on disk.
     seen: Arc<State>,
     members: Option<Arc<Members>>,
 }
@@ -75,8 +75,8 @@ impl Service for NodeCertificates {
         // accepts.
         clock.confirmed(CONFIRMED_WITHIN).await;
         let (names, now) = (self.renewal.names(), clock.now());
-        // The addresses may have changed before this service started, and the signing voter may not know them
-        // yet.
+        // Check the addresses in the certificate itself. They may have changed before this service started,
+        // or the voter that signed it may not have known the new ones yet.
         let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
         let is_due = |https: &HttpsIdentity| {
             https.is_due(now)
@@ -130,8 +130,8 @@ impl NodeCertificates {
     fn store_members(&mut self) -> anyhow::Result<()> {
         self.seen = self.renewal.proposer.published.state();
         let is_new = |now: &Arc<Members>| self.members.as_ref().is_none_or(|stored| !stored.is_same(now));
-        // After a start, do not overwrite the stored list until the log is replayed, because the state is
-        // older until then.
+        // After a start, do not overwrite the stored member list until the Raft log is replayed, because
+        // until then the state may be older than that list.
         let is_current = self.members.is_some() || freshness::is_caught_up(&self.renewal.fresh);
         if let Some(members) = issuer::members(&self.seen).filter(|now| is_current && is_new(now)) {
             self.renewal.directory.store_members(&members)?;

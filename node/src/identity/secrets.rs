@@ -26,7 +26,8 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::{encryption::await_project_key, machine::Published, proposer::Proposer};
 
-/// How long to wait for a key. A node unlocks while it catches up.
+/// How long to wait for a key. A restarted node has none until it has obtained the city's secret, which it
+/// does while catching up.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
 /// Total size of the secrets in one `SealSecrets` command.
 const BATCH_BYTES: usize = 128 << 10;
@@ -81,7 +82,7 @@ pub async fn opened<T: HasSecrets + Clone>(
     attempt()
 }
 
-/// The record that a command stores secrets in, and their key.
+/// Returns the object in which a command stores secrets, the name of the key that encrypts them, and the secrets themselves.
 fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyName, Vec<Vec<u8>>)> {
     let resource = |id, spec: &scp_model::resource::Spec| ResourceKey { kind: spec.kind(), id };
     let (holder, key, secrets) = match command {
@@ -154,7 +155,8 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     }
     Box::pin(await_project_key(proposer, custody, key.project)).await;
     let plain = stored.iter().filter_map(|it| Some((open(&state, &keyring, key, it).ok()?, it.to_vec())));
-    // Reverse, so that the record's current ciphertexts, which come first in `stored`, take precedence.
+    // Map each plaintext to its existing ciphertext. Insert in reverse, so that the record's current
+    // ciphertexts, which come first in `stored`, take precedence.
     let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
     for value in new.into_iter().filter(|it| secret::is_clear(it)) {
         if let std::collections::btree_map::Entry::Vacant(place) = forms.entry(value) {
@@ -167,7 +169,8 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     Ok(Some(command))
 }
 
-/// Seals one value for a record whose secrets the API handles itself.
+/// Encrypts one secret, for API handlers that encrypt values before building their command. Returns it
+/// unchanged if the city does not encrypt secrets.
 pub(crate) async fn sealed_value(
     proposer: &Proposer,
     key: KeyName,

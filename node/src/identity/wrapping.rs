@@ -96,7 +96,8 @@ impl Service for Wrapping {
     }
 }
 
-/// Returns `None` if nothing needs to change, or the project's key is not here yet.
+/// Builds the change that encrypts a resource's plain-text secret, or releases a flattened volume's image.
+/// Returns `None` if nothing needs to change, or this node lacks the project's key.
 fn change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeResource> {
     let name = KeyName { project: resource.project?, resource: resource.id };
     let spec = match &resource.spec {

@@ -83,12 +83,12 @@ impl ClusterAccess {
         self.proposer.me()
     }
 
-    /// Whether a command must be refused, because the city's creation was interrupted before it enabled encryption.
-    /// The server cannot enable it alone: nobody may have seen the recovery code.
+    /// Whether a command must be refused, because the city's creation was interrupted before it enabled encryption. The
+    /// server cannot enable encryption automatically, because the administrator may never have seen the recovery code.
     fn awaits_encryption(&self, command: &Command) -> bool {
         match command {
             Command::Amend(amend) => amend.command.as_ref().is_some_and(|it| self.awaits_encryption(it)),
-            // Only this server knows of the interruption, so it invites no others.
+            // Refuse join tokens too: other servers would not know that encryption is still required.
             Command::CreateJoinToken(_)
             | Command::CreateResource(_)
             | Command::CreateVm(_)
@@ -158,7 +158,8 @@ impl Consensus for ClusterAccess {
     }
 
     async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
-        // A node's removal cannot be batched, because it consults other nodes first. Neither can a refusal.
+        // Propose the commands one by one if any needs the checks in `propose`: a node's removal, which
+        // consults other nodes first, or a command that is refused until encryption is enabled.
         if proposals
             .iter()
             .any(|it| matches!(it.command, Command::RemoveNode(_)) || self.awaits_encryption(&it.command))

@@ -6,8 +6,8 @@ use scp_api::server::Api;
 
 use crate::services::Service;
 
-/// Interval of the check for users who have left the LDAP directory. It lets several rounds fail within the
-/// five minutes for which such a user may keep access.
+/// Interval of the check for users who have left the LDAP directory. Their access must end within five
+/// minutes, and this interval meets that even if several checks fail.
 const INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) struct Leavers(pub Api);

@@ -1,4 +1,4 @@
-//! The local socket: `/local/*` for this server's root, and `/v1` as the city's administrator.
+//! The local socket: `/local/*` for this server's root user, and `/v1` as the city's administrator.
 
 mod backups;
 mod keys;
@@ -140,7 +140,7 @@ async fn init(
     Ok(Json(LocalInitialised { admin_password: made, ..begun }))
 }
 
-/// The response to the founder of a city.
+/// Builds the response to `scpctl init`.
 async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialised, LifeError> {
     let join_token = first_token(member).await?;
     await_level(member).await;
@@ -159,8 +159,8 @@ async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialise
     })
 }
 
-/// Waits for the format level to rise. A city starts at the first level, which its leader raises within a
-/// second, and a script's next command needs the current one.
+/// Waits until a new city has reached the current format level, which a script's next command may need. A
+/// city starts at the first level, and its leader raises that within a second.
 async fn await_level(member: &Member) {
     let proposer = &member.proposer;
     let mut applied = proposer.published.applied();
@@ -179,8 +179,8 @@ async fn first_token(member: &Member) -> Result<String, LifeError> {
         secret_digest: token.secret_digest(),
         expires_at: member.proposer.clock.now().plus_ms(FIRST_TOKEN_VALIDITY_MS),
     });
-    // Act as the leader to be exempt from a rebuilt city's two-person rule. No approver can log in until this
-    // response has named the new CA.
+    // A rebuilt city may require a second person's approval for join tokens, but no approver can log in until
+    // this response has named the new CA. So propose as the leader, which is exempt.
     let has_rule = member.proposer.published.state().tenancy.approvers.contains_key(&None::<ProjectId>);
     let actor = if has_rule { Actor::Leader } else { Actor::Local };
     let answer = member.proposer.command(actor(member.proposer.me()), command).await;

@@ -1,4 +1,4 @@
-//! The two listeners: HTTPS for everyone, and a unix socket for this server's root. The API has the accept
+//! The two listeners: HTTPS for everyone, and a unix socket for this server's root user. The API has the accept
 //! loops; this module provides the current certificate, and a socket that only root may open.
 
 use std::{fmt, path::Path, sync::Arc};

@@ -18,7 +18,7 @@ use crate::{
     secrets::{self, Unreadable},
 };
 
-/// Timeout of a test. It is shorter than the API's timeout for a node.
+/// Timeout of an outbound connection test. It is shorter than the time for which the API waits for a node.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Makes this process use the city's outbound proxy setting. A node without the city's secret cannot decrypt

@@ -14,7 +14,8 @@ use crate::secrets::Unreadable;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LIFETIME_S_MAX: u64 = 3600;
 
-/// The last token, with its client and the time of its renewal. Microsoft throttles clients that do not reuse tokens.
+/// The cached access token, with the OAuth client settings it was issued for and the time at which to renew
+/// it. Microsoft throttles clients that do not reuse tokens.
 static CACHE: Mutex<Option<(MailOauth, String, Instant)>> = Mutex::new(None);
 
 pub(super) fn forget_token() {

@@ -28,7 +28,8 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 const REFUSALS_MAX: usize = 4;
 /// The enhanced status codes (RFC 3463) of a bad recipient, and of a message that is too large.
 const FINAL_STATUSES: [&str; 8] = ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1", "5.2.3", "5.3.4"];
-/// The same refusals from a relay without enhanced status codes, such as Exim. Any other wording is retried.
+/// Phrases that indicate a bad recipient or an oversized message, for relays without enhanced status codes,
+/// such as Exim. A refusal with any other wording is retried.
 #[rustfmt::skip]
 const FINAL_PHRASES: [&str; 9] = [
     "unknown user", "user unknown", "unknown recipient", "recipient unknown", "invalid recipient", "no such",
@@ -36,7 +37,7 @@ const FINAL_PHRASES: [&str; 9] = [
 ];
 const SILENT: &str = "the relay did not respond in time";
 
-/// The city's relay. On a locked node its client secret stays sealed.
+/// Returns the city's mail relay with its OAuth client secret decrypted. It stays encrypted if this node lacks the city's secret.
 pub(crate) fn city_relay(state: &State, keyring: &Keyring) -> Option<MailRelay> {
     let mut relay = state.app_settings().mail.clone()?;
     if let Some(oauth) = &mut relay.oauth

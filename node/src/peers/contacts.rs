@@ -31,7 +31,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// as long again.
 const ASK_AGAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const ASKED_RECENTLY: Duration = Duration::from_secs(10);
-/// How long the results of one round of probes are reused for all callers.
+/// How long the nodes' responses are cached for all callers.
 const GOOD_FOR: Duration = Duration::from_millis(200);
 /// Maximum number of nodes to probe. Each probe costs a message, and nobody reads a longer list.
 const ASKED_MAX: usize = 100;

@@ -87,8 +87,8 @@ impl Facts {
     }
 
     async fn start(&self, stop: &CancellationToken) -> Option<Gossip> {
-        // Wait for the clock's confirmation. If our start time is earlier than the previous one, other nodes
-        // treat our messages as stale.
+        // Wait until other nodes have confirmed our clock. Gossip orders a node's runs by their start times,
+        // so with a clock that is behind, other nodes would treat our messages as stale.
         tokio::select! {
             () = stop.cancelled() => return None,
             () = self.proposer.clock.confirmed(CONFIRMED_WITHIN) => {}
@@ -122,7 +122,7 @@ impl Facts {
         let gauges = [
             (live::UPTIME, uptime_s.to_string()),
             (live::LOAD, load_percent.to_string()),
-            // Round to steps, because every node gossips each change.
+            // Round the values down, so that small fluctuations cause no gossip traffic.
             (live::MEMORY, (memory_mib_free / 64 * 64).to_string()),
             (
                 live::DISK,

@@ -46,7 +46,7 @@ impl Follow {
                 let status = status.borrow_and_update();
                 (status.leader, status.voters.clone())
             };
-            // A pointer comparison in the common case: most commands leave the nodes alone.
+            // Compare the node tables by pointer, which is cheap and usually equal: most commands do not change them.
             if !seen.nodes.ptr_eq(&state.nodes)
                 || leader != now_leading
                 || authority(&seen) != authority(&state)

@@ -59,7 +59,7 @@ fn disks_in(text: &str) -> BTreeMap<u32, u64> {
     text.split(',').filter_map(one).collect()
 }
 
-/// The keys and values of gossip facts, with the most urgent problems that fit.
+/// Encodes problems as the keys and values of gossip facts. If not all fit, the most urgent take precedence.
 pub fn encode_problems(mut problems: Vec<ServerProblem>) -> [(&'static str, String); 4] {
     problems.sort();
     let mut facts = PROBLEMS.map(|key| (key, String::new()));

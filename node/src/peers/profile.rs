@@ -27,7 +27,7 @@ pub type Truth = Box<dyn Fn(&NodeProfile) -> Option<NodeProfile> + Send + Sync>;
 pub struct Profile {
     pub proposer: Proposer,
     pub truth: Truth,
-    /// The profile may change when this value does.
+    /// Whether and how this server can run VMs. A change triggers a new check of the profile.
     pub compute: watch::Receiver<Compute>,
 }
 

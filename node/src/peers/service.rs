@@ -44,8 +44,8 @@ use crate::{
     workloads::volume_checks::{compare, zero},
 };
 
-/// The components that handle requests. They are set later, because they need the mesh and the mesh needs the
-/// service.
+/// The components that handle requests. They are attached after the service is created, because they need the
+/// mesh and the mesh needs the service.
 pub struct Parts {
     pub admitter: Admitter,
     pub issuer: Arc<Issuer>,
@@ -60,9 +60,9 @@ pub struct Parts {
     pub probes: ProbeCache,
     pub audit: Option<Arc<Archive>>,
     pub custody: Option<Arc<Custody>>,
-    /// Set together with the links to other cities.
+    /// Handles backups exchanged with partner cities. Set at startup, together with the links to those cities.
     pub vaults: ArcSwapOption<Vaults>,
-    /// Never set in simulations.
+    /// Handles requests about backup targets. Never set in simulations.
     pub backups: ArcSwapOption<Backups>,
 }
 
@@ -82,7 +82,7 @@ impl NodeService {
         self.parts.store(Some(Arc::new(parts)));
     }
 
-    /// Returns `None` if the service is not open, or this node holds no keys.
+    /// Returns this node's store of encryption keys, or `None` if the service is not open or the node holds no keys.
     pub fn custody(&self) -> Option<Arc<Custody>> {
         self.parts.load().as_ref()?.custody.clone()
     }

@@ -47,7 +47,7 @@ scp_cluster::requests! {
         [13] GetWhereabouts {} -> Vec<(NodeId, SocketAddr)>;
         /// The node's own health.
         [14] GetStanding {} -> Standing;
-        /// Announces that the sender's server is restarting, and that its VMs wait for it.
+        /// Announces that the sender's server is rebooting, so that the city waits for it before restarting its VMs elsewhere.
         [16] AnnounceRestart {} -> ();
         /// Fetches the newest audit log entries that the node has within the gap.
         [18] GetAuditPage { gap: Gap } -> Option<Page>;
@@ -77,7 +77,7 @@ scp_cluster::requests! {
         [119] StoreCityKey { authority: Digest, key: [u8; 32] } -> ();
         /// Stores a part of a replica of the sender's queued mail, whose file has `total` bytes.
         [178] StoreMail { id: scp_app::MailId, offset: u64, total: u64, part: Bytes } -> ();
-        /// Deletes the node's other replicas of the sender's mail, and returns those that remain.
+        /// Deletes the receiver's replicas of the sender's queued mail, except those in `ids`. Returns the ids that remain.
         [179] RetainMail { ids: BTreeSet<scp_app::MailId> } -> BTreeSet<scp_app::MailId>;
     }
 }

@@ -42,7 +42,8 @@ impl<T: Clone + Send + 'static> Check<T> {
         self.latest.clone()
     }
 
-    /// Runs `job` now, unless the last one still runs. The result is never older than `limit`.
+    /// Starts `job`, unless the previous job still runs, and waits for the result. Returns `None` once the
+    /// running job has taken longer than `limit`, so a result is never older than that.
     pub(super) async fn run(
         &mut self,
         limit: Duration,

@@ -25,7 +25,7 @@ const REDUNDANCY_INTERVAL: Duration = Duration::from_secs(30);
 /// The same interval as smartd's default.
 const SMART_INTERVAL: Duration = Duration::from_secs(1800);
 /// Timeout for measuring free space. After it, the space is gossiped as unknown, because an outdated value
-/// could trigger a purge of the trash.
+/// could make the leader purge deleted objects to free space.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct ServerMonitor {

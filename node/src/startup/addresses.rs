@@ -14,7 +14,7 @@ struct Interface {
 
 #[derive(Deserialize)]
 struct Address {
-    /// `None` for an address that the filter excludes, for which `ip` writes an empty object.
+    /// `None` if the filter passed to `ip` excludes the address: `ip` then still prints an empty JSON object.
     local: Option<IpAddr>,
     /// A temporary IPv6 address, which is replaced every day.
     #[serde(default)]

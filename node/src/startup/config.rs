@@ -133,12 +133,12 @@ pub struct Config {
     pub mesh_address: SocketAddr,
     pub api_address: SocketAddr,
     pub socket: PathBuf,
-    /// Starts the process that reads tenants' files. Set only in the `scpd` binary, which is also that
-    /// program.
+    /// Starts the subprocess that reads tenants' files. That subprocess runs the `scpd` executable, so only
+    /// `scpd` itself sets this.
     pub reader: Option<scp_api::server::reader::Program>,
     /// The web console, which only `scpd` itself embeds.
     pub console: Option<scp_api::server::Bundle>,
-    /// The configured names. Those that are not configured keep the value that the city has for this node.
+    /// The configured node name, zone and country. Any that is not configured keeps the value that the city has for this node.
     pub names: Names,
     pub accelerator: Accelerator,
     /// Open vSwitch options, or `None` if the network driver is `kernel`.
@@ -246,12 +246,13 @@ pub fn default_zone() -> Name {
     Name::new("default").expect("`default` is a name")
 }
 
-/// Addresses that are never real destinations: TEST-NET-1 (RFC 5737) and its IPv6 counterpart (RFC 3849).
+/// Destinations for looking up the default route. They are reserved for documentation, and never real hosts:
+/// TEST-NET-1 (RFC 5737) and its IPv6 counterpart (RFC 3849).
 const TOWARDS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route. Without either,
-/// returns the server's only address. After an error systemd restarts `scpd`, because a DHCP lease can be late.
+/// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route. Without either, returns the server's
+/// only address. An error may just mean that the DHCP lease is late; systemd then restarts `scpd`, which tries again.
 fn default_address() -> Result<IpAddr> {
     let found = TOWARDS.into_iter().find_map(|to| address_towards(to).ok());
     found.or_else(scp_network::only_address).context(

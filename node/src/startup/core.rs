@@ -48,7 +48,7 @@ use crate::{
     shutdown::Shutdown,
 };
 
-/// Time that loops get to stop by themselves.
+/// How long a shutdown waits for the background tasks to stop by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The core's interfaces to the outside world.
@@ -72,16 +72,16 @@ pub struct CorePorts {
     pub address: SocketAddr,
     /// The formats that this binary can read.
     pub release: Release,
-    /// The published state. It is shared with the issuer, which was created earlier.
+    /// The latest replicated state. It is passed in because the certificate issuer, which is created before the core, shares it.
     pub published: Published,
     pub issuer: Arc<Issuer>,
     /// Audit log that stores the entries applied on this node.
     pub audit: Option<Arc<Archive>>,
-    /// `None` if the node holds no keys, as in simulations.
+    /// This node's store of encryption keys; `None` if it holds none, as in simulations.
     pub custody: Option<Arc<scp_keys::Custody>>,
 }
 
-/// A running core.
+/// The running Raft instance and control loops of a node.
 pub struct Core {
     pub proposer: Proposer,
     /// When this node last confirmed that its state was current.
@@ -208,9 +208,9 @@ impl Core {
         self.spawn(async move { issuer.keep_key(raft, ports.transport, stop).await });
     }
 
-    /// Runs an additional loop of this node, which ends with [`Core::stopping`]. A panic in a loop ends the
-    /// process, because a half-working node would keep work that it no longer does, whereas a dead one is
-    /// replaced by its peers and restarted by its service manager. VMs keep running.
+    /// Spawns a background loop, which ends with [`Core::stopping`]. A panic in the loop ends the process: a
+    /// half-working node would keep its duties without performing them, whereas a dead one is replaced by its
+    /// peers and restarted by its service manager. VMs keep running.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
@@ -278,7 +278,7 @@ async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
 /// Checks that this is the only server with its identity, before it does anything under that identity.
 async fn alone(ports: &CorePorts) -> Result<(), SecondServer> {
     let state = ports.published.state();
-    // Nothing else has given the mesh these addresses yet.
+    // Give the mesh the other nodes' addresses, because the task that normally does so has not started yet.
     for node in state.nodes.values() {
         (ports.set_address)(node.id, Some(node.profile.mesh_address));
     }

@@ -95,19 +95,19 @@ pub struct Daemon {
     directory: IdentityDirectory,
     server: Arc<Server>,
     member: ArcSwapOption<Member>,
-    /// Why this binary can no longer follow its server's city.
+    /// Set when the city has moved to a format level that this binary cannot read.
     too_new: watch::Sender<Option<TooNew>>,
     /// Held while the server's city membership changes.
     change: Mutex<()>,
-    /// Set while `recover` has stopped the member and not restarted it. The local log may then be the city's
-    /// only remaining copy.
+    /// Set while `recover` has stopped this server's `Member` and not restarted it. The local Raft log may
+    /// then be the city's only remaining copy.
     is_recovering: AtomicBool,
     /// Set once `leave --erase` has removed the key by which the drivers identify this server.
     is_erased: AtomicBool,
 }
 
 impl Daemon {
-    /// Opens the server, and the city that it belongs to if there is one.
+    /// Opens the server's drivers and, if the server belongs to a city, starts it as a member.
     pub async fn start(config: Config) -> Result<Self> {
         Self::start_with(config, Arc::new(SystemClock)).await
     }
@@ -119,7 +119,7 @@ impl Daemon {
         Self::start_on(server, config, clock, directory).await
     }
 
-    /// Starts the daemon on a server that is already open.
+    /// Starts the daemon with a `Server` whose drivers are already open.
     pub async fn start_on(
         server: Server,
         config: Config,
@@ -143,8 +143,8 @@ impl Daemon {
         if let Some(identity) = daemon.directory.load()? {
             let member = daemon.start_member(identity, Vec::new()).await?;
             let dir = daemon.config.data_dir.clone();
-            // Complete an interrupted founding in the background. It needs only this node, but must not delay
-            // opening the socket.
+            // Complete an interrupted `scpctl init` in the background. It needs only this node, but must not
+            // delay opening the local socket.
             tokio::spawn(async move {
                 if let Err(error) = init_city::complete(&dir, &member.proposer).await {
                     tracing::error!(error = format!("{error:#}"), "the founding was not completed");
@@ -161,7 +161,7 @@ impl Daemon {
         self.member.load_full()
     }
 
-    /// Whether this server belongs to a city, also while `recover` restarts its member.
+    /// Whether this server belongs to a city. Also true while `recover` has temporarily stopped the `Member`.
     pub(crate) fn has_city(&self) -> bool {
         self.member().is_some() || self.is_recovering.load(Ordering::Relaxed)
     }
@@ -211,7 +211,7 @@ impl Daemon {
         self.entered_city.send_replace(());
         let (mut told, too_new) = (member.proposer.published.too_new(), self.too_new.clone());
         tokio::spawn(async move {
-            // An error means that the member has stopped, and another may be started.
+            // Ignore a closed channel: this `Member` has stopped, and the next one gets its own watcher.
             if let Ok(known) = told.wait_for(Option::is_some).await {
                 too_new.send_replace(known.clone());
             }
@@ -267,14 +267,15 @@ impl Daemon {
         Ok(member)
     }
 
-    /// Makes this server refuse new data in its next city until that has a recovery code.
+    /// Requires encryption for the city that this server is about to create: new data is refused until the
+    /// city has a recovery code.
     pub(crate) async fn require_encryption(&self) -> Result<(), LifeError> {
         let _alone = self.alone().await?;
         self.directory.require_encryption().map_err(|error| LifeError::Failed(error.into()))
     }
 
-    /// Implements `scpctl init --from-backup`: restores a backup's city on this server, with everything that
-    /// was not stored on its old servers.
+    /// Implements `scpctl init --from-backup`: restores a city's replicated state on this server. Data that
+    /// was on the old servers' disks, such as volumes, is not part of that state.
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
@@ -369,7 +370,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// `scpctl leave --erase`, once the server has left: see [`crate::erase`].
+    /// Implements `scpctl leave --erase`: removes the server's identity and tenants' data after it has left
+    /// its city. See [`crate::erase`].
     pub(crate) async fn erase(&self) -> Result<(), LifeError> {
         let _alone = self.alone().await?;
         if self.raft_dir().exists() && !self.is_erased.load(Ordering::Relaxed) {
@@ -420,7 +422,7 @@ impl Daemon {
     }
 }
 
-/// Records which node owns the local log, as soon as the log shows it.
+/// Records which city the local Raft log belongs to, as soon as the state names the city.
 async fn noted(data_dir: &Path, member: &Member) -> Result<()> {
     let mut applied = member.proposer.published.applied();
     loop {

@@ -173,7 +173,7 @@ impl Member {
         scp_host::outbound::follow(None);
         self.mesh.shutdown().await;
         if let Some(archive) = self.audit.clone() {
-            // Sync the audit files, because the next membership appends to them.
+            // Sync the audit files, because a `Member` that is started later appends to them.
             let _ = tokio::task::spawn_blocking(move || archive.synced()).await;
         }
     }
@@ -355,7 +355,7 @@ async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc
     jobs.map(|it| it as _)
 }
 
-/// Starts the backups to partner cities, and returns the route for their backups to this city.
+/// Starts the backups to partner cities, and returns the HTTP route that receives the partners' backups.
 fn start_vaults(core: &Core, backups: &Backups) -> Router {
     let vaults = &backups.vaults;
     core.service.open_to_vaults(vaults.clone());

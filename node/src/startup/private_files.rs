@@ -24,8 +24,8 @@ const READ_BY_OTHERS: [&str; 7] = [
 ];
 
 pub fn close(config: &Config) {
-    // Create this directory now. A driver would create it implicitly as a parent, and leave it listable.
-    // Drivers report a failure themselves.
+    // Create `compute` here, so that its permissions are restricted below. A driver would create it later as
+    // a parent directory, and leave it listable. Ignore a failure, which the drivers report themselves.
     let _ = fs::create_dir(config.data_dir.join("compute"));
     // Skip mount points: a mount may hang, and its contents belong to a tenant.
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();

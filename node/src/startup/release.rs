@@ -51,8 +51,8 @@ impl Release {
         Err(ClusterError::LevelTooLow { needed, level: state.level, behind })
     }
 
-    /// The message for the administrator of a server whose city is at a level that this release does not
-    /// know.
+    /// Builds the error for the administrator when the city uses a format level that this release cannot
+    /// read.
     pub fn too_old(&self, state: &State, city: Level) -> TooNew {
         let whose = state.nodes.values().find(|node| level::knows(node, city));
         let install = match whose {

@@ -48,7 +48,8 @@ pub struct Server {
     pub compute: watch::Receiver<Compute>,
     pub capacity: Resources,
     pub release: Release,
-    /// The city's secret. It outlives a restart of the member, as in `scpctl recover`.
+    /// Holds the city's secret for encryption at rest. It is kept here so that it survives a restart of the
+    /// `Member`, as in `scpctl recover`.
     pub custody: Arc<Custody>,
 }
 

@@ -21,31 +21,32 @@ use scp_cluster::ServiceHealth;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// One job of a node, done in rounds.
+/// A background task of a node. It runs in rounds, each of which is one call of `reconcile`.
 pub trait Service: Send + 'static {
     /// The service's name in logs, metrics and `scpctl status`.
     const NAME: &str;
-    /// The longest pause after a failed round.
+    /// The longest pause after `reconcile` has failed.
     const RETRY: Duration = Duration::from_secs(10);
-    /// A round that takes longer is dropped, and counts as failed.
+    /// A call of `reconcile` that takes longer is cancelled, and counts as failed.
     const DEADLINE: Duration = Duration::from_secs(300);
-    /// Whether a shutdown waits for the round in progress.
+    /// Whether a shutdown waits for a running `reconcile` to finish.
     const FINISHES_ROUND: bool = false;
 
-    /// Returns when the first round can start.
+    /// Waits until `reconcile` can be called for the first time.
     fn ready(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// Reconciles this node with the state. Every round starts from what it finds, so any round may be cut
-    /// short.
+    /// Reconciles this node with the state. A call may be cancelled at any point, so each must start from
+    /// what it observes.
     fn reconcile(&mut self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Returns when the next round is due.
+    /// Waits until the next call of `reconcile` is due.
     fn wait(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// Ticks for a service whose rounds start at a fixed rate, however long they take. The first is one period from now.
+/// Creates a timer for a service that reconciles at a fixed rate, however long each pass takes. The first
+/// tick is one period from now.
 pub fn every(period: Duration) -> Interval {
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

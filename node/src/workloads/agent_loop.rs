@@ -75,12 +75,13 @@ impl AgentLoop {
                 Ok(()) = applied.changed() => if self.proposer.published.state().has_machines_of(&planned) {
                     continue;
                 },
-                // Plan again only if this changes whether the node knows that it is up to date.
+                // The leader confirms every second that this node is up to date. Plan again only when the
+                // node gains or loses that status.
                 Ok(()) = fresh.changed() => if self.standing() == standing {
                     continue;
                 },
-                // Cancel the waits for guests, because the shutdown stops them itself, within its own
-                // deadline.
+                // Cancel the ops that wait for a guest to stop, because the server's shutdown stops the
+                // guests itself, within its own deadline.
                 Ok(()) = stage.changed() => waits.clear(),
                 Some(fact) = next_event(&mut events) => agent.noticed(fact),
                 () = tokio::time::sleep_until(observe_at), if !observing => {
@@ -218,7 +219,7 @@ fn failure(error: &DriverError) -> Failure {
     Failure { class, message: error.to_string() }
 }
 
-/// Summarises an op in one line, without its seed and keys, which must not reach a log.
+/// Summarises an op in one line, without its cloud-init seed and its keys, which must not reach a log.
 fn summary(op: &Op) -> String {
     match op {
         Op::EnsureImage(order) => format!("ensure image {}", order.image),

@@ -123,7 +123,7 @@ pub struct Engines {
 /// Serves a peer's request for a chunk.
 pub async fn serve(images: &dyn ImageStore, request: &[u8]) -> Result<Bytes, Refusal> {
     let want: WantChunk = wire::unpack(Lane::Bulk, request)?;
-    // The manifest of the largest image is twice the size of a chunk.
+    // The request may also be for an image's manifest, which for the largest image is twice the size of a chunk.
     let bytes_max = want.bytes_max.min(2 * CHUNK_BYTES);
     match images.read_chunk(want.digest, bytes_max).await {
         Ok(Some(bytes)) => Ok(bytes),

@@ -16,7 +16,7 @@ use crate::{
     wire::CertifyDatabase,
 };
 
-/// Interval between checks. It is shorter than the creation of a database.
+/// Interval between checks for missing certificates. It is shorter than the time it takes to create a database.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The names and addresses of a database.
@@ -62,8 +62,8 @@ impl services::Service for DatabaseCertificates {
             }
             match self.renew(id).await {
                 Ok(certificate) => {
-                    // Remember only the addresses that the certificate has. The signing voter may not have
-                    // known a new one yet, and the next round then renews again.
+                    // Remember only the addresses that the certificate has. If the signing voter did not know
+                    // a new address yet, the next check then sees the difference and renews again.
                     wanted.addresses.retain(|address| certificate.has_addresses(&[*address]));
                     self.issued.insert(id, (wanted, certificate));
                 }

@@ -15,8 +15,8 @@ use tokio::{
 
 use crate::{machine::Published, services::Service};
 
-/// Maximum interval between checks, within which an exited proxy is restarted. Normally the once-per-second
-/// confirmation triggers a check first.
+/// Maximum interval between checks, within which an exited proxy is restarted. Normally a check is triggered
+/// earlier, by the leader's confirmation every second that this node is up to date.
 const LOOK_EVERY: Duration = Duration::from_millis(1_200);
 
 /// This server's services other than volumes that are reached through the gateway. `volumes` gives the
@@ -33,7 +33,7 @@ pub struct DatabaseLeases {
     published: Published,
     fresh: watch::Receiver<Option<Instant>>,
     applied: watch::Receiver<u64>,
-    /// The endpoints: sent when they change, and at least every second.
+    /// Publishes the databases' endpoints for the proxy when they change, and at least every second.
     latest: watch::Sender<Arc<Endpoints>>,
     sent_for: Arc<State>,
     due_at: Instant,
@@ -66,7 +66,8 @@ impl Service for DatabaseLeases {
     const NAME: &str = "database-leases";
 
     async fn reconcile(&mut self) -> Result<()> {
-        // Read the confirmation first, so that the state is at least as new.
+        // Read the time at which this node was last confirmed as up to date before reading the state, so that
+        // the state is at least as new as that time.
         let confirmed_at = *self.fresh.borrow();
         let state = self.published.state();
         let is_used = !(state.storage.databases.is_empty() && self.sent_for.storage.databases.is_empty());

@@ -31,7 +31,8 @@ use tokio::{
 use crate::{proposer::Proposer, services::Service};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum rate at which each firmware store adds to the log, even if a guest writes variables in a loop.
+/// Maximum rate at which a VM's UEFI variables, or its TPM state, are written to the Raft log, even if the
+/// guest changes them in a loop.
 const BYTES_PER_S: f64 = 32.0 * 1024.0;
 /// A file is reread until it is this old, because file times are coarse and two writes can have the same one.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
@@ -75,7 +76,8 @@ impl Driver for ReportsFirst {
 /// Requests to report a VM's firmware stores once more before it is removed.
 pub struct Removals(mpsc::Receiver<Removal>);
 
-/// The driver for the agent, and the notifications that [`FirmwareReports`] needs from it.
+/// Wraps the agent's driver so that a VM's removal waits for a last firmware report. Also returns the channel
+/// on which [`FirmwareReports`] learns of those removals.
 pub fn before_removals(driver: Arc<dyn Driver>) -> (Arc<dyn Driver>, Removals) {
     let (removals, requests) = mpsc::channel(REMOVALS_MAX);
     (Arc::new(ReportsFirst { driver, removals }), Removals(requests))
@@ -85,18 +87,18 @@ pub fn before_removals(driver: Arc<dyn Driver>) -> (Arc<dyn Driver>, Removals) {
 type Key = (VmId, Epoch, StoreKind, u64);
 
 struct Reported {
-    /// Modification time of the version that the city has, or `None` if the file was too new to be identified
-    /// by its time.
+    /// Modification time of the file when it was last reported. `None` if the file was so new that another
+    /// write could get the same time.
     modified: Option<SystemTime>,
     next_at: Instant,
 }
 
 pub struct FirmwareReports {
     proposer: Proposer,
-    /// The directory with the files of all instances.
+    /// The directory with the files of all VMs on this node.
     vms: PathBuf,
     removals: Removals,
-    /// Removals that wait for the next round of reports. Dropping them at its end lets them proceed.
+    /// VM removals that wait until the firmware stores have next been reported. Dropping an entry lets its removal proceed.
     waiting: Vec<Removal>,
     reported: BTreeMap<Key, Reported>,
 }
@@ -106,7 +108,7 @@ impl FirmwareReports {
         Self { proposer, vms, removals, waiting: Vec::new(), reported: BTreeMap::new() }
     }
 
-    /// The stores of the VMs that are placed here, or are leaving.
+    /// The firmware stores (UEFI variables and TPM state) of the VMs that are placed on this node, or are being removed from it.
     fn stores(&self, state: &State) -> BTreeMap<Key, FirmwareStore> {
         let me = self.proposer.me();
         let leaving = state.evictions.keys().filter_map(|(node, unit)| match unit {

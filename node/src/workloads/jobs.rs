@@ -87,8 +87,8 @@ impl Drop for Running {
 }
 
 impl JobSandboxes {
-    /// Returns the bind mounts of a job: `scpd`, and the city's PostgreSQL roots, whose clients can be newer
-    /// than the server's own.
+    /// Returns the bind mounts of a job: `scpd`, and the city's PostgreSQL root file systems, whose client
+    /// programs can be newer than the host's.
     fn binds(&self) -> Vec<Bind> {
         let links = fs::read_dir(self.sandboxes.run.with_file_name("roots")).into_iter().flatten().flatten();
         let roots = links.filter_map(|link| {
@@ -116,7 +116,8 @@ impl Jobs for JobSandboxes {
 }
 
 impl JobSandboxes {
-    /// Runs `scpd` with this argument, and returns its connections. Dropping them kills it.
+    /// Runs `scpd` with the subcommand `command` in a sandbox, and returns the stream of connections that the
+    /// job makes to its socket. Dropping the stream kills the job.
     pub(crate) async fn launch(
         &self,
         command: &'static str,
@@ -130,7 +131,7 @@ impl JobSandboxes {
         make_dir(&self.sandboxes.run).and(make_dir(&parent)).and(make_private_dir(&data))?;
         let listener = UnixListener::bind(data.join(SOCKET))?;
         chown(data.join(SOCKET), Some(first_id + USER), None)?;
-        // The job may enter the directory, but not fill the server's /run.
+        // Let the job enter the directory but not write to it, so that it cannot fill the server's /run.
         chown(&data, None, Some(first_id + USER))?;
         fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o751))?;
         let (name, root) = (running.name.clone(), Root::of_node());

@@ -1,6 +1,6 @@
 //! Erases and confirms what is listed as left behind on this server: backups of databases that it no longer holds, and audit
 //! files with user data. The backups of an erased project are removed without the usual delay.
-//! From level 4 on, it also lets the backups of databases use added disks.
+//! From format level 4 on, it also lets the backups of databases use added disks.
 
 use std::{
     fs, io,
@@ -53,8 +53,8 @@ impl Service for Leftovers {
             let age_ms = self.proposer.clock.now().since_ms(copy.since);
             let check = match copy.content {
                 CopyContent::Holding(Holding::Backup(database)) => {
-                    // Do not confirm an erasure while a member still runs, which may write another file, or a
-                    // test restore, which is a full copy.
+                    // Do not confirm an erasure while a database member may still run, because it could write another
+                    // backup file. Nor while a test restore runs, because that holds a full copy of a database.
                     let is_in_use = has_test_restore || state.holdout(Unit::Member(database)).is_some();
                     let is_needed = state.needs_fetched(database, self.proposer.clock.now());
                     if is_needed == Some(true) || is_in_use && is_erased(&state, database) {
@@ -110,8 +110,8 @@ impl Leftovers {
         }
     }
 
-    /// Removes the test restore whenever any database is erased, because nothing records whose data it holds.
-    /// Returns false if a test restore is running.
+    /// Removes the files of the last test restore whenever any database is erased, because nothing records
+    /// which database they came from. Returns false if a test restore is running.
     async fn remove_test_restore(&self, state: &State) -> Result<bool> {
         let is_awaited = state.outside_copies().any(|(_, copy)| {
             matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
@@ -128,7 +128,8 @@ impl Leftovers {
 
 fn is_erased(state: &State, database: ResourceId) -> bool {
     let erasures = &state.residency.erasures;
-    // An erasure does not list a database that was purged before it.
+    // A project's erasure does not list databases that were purged before it began. Recognise those by the
+    // project recorded with their leftover backups.
     let was_purged = || {
         state.outside_copies().any(|(_, copy)| {
             copy.content == CopyContent::Holding(Holding::Backup(database))

@@ -187,7 +187,7 @@ fn find(files: &Files, path: &str) -> Option<Found> {
     let inside = files.keys().filter_map(|name| name.strip_prefix(&folder));
     let names: BTreeSet<String> = inside
         .map(|name| match name.split_once('/') {
-            // Keys are listed as `0=name`, all else by name.
+            // As in EC2, SSH keys are listed as `0=name`, and all other entries by their name alone.
             Some((number, _)) if path.ends_with("/public-keys") => format!("{number}=key-{number}"),
             Some((first, _)) => format!("{first}/"),
             None => name.to_owned(),

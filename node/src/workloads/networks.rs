@@ -86,7 +86,8 @@ pub struct TenantNetworks {
     /// The state of the city that this server belongs to.
     published: RwLock<Option<Published>>,
     in_force: watch::Sender<InForce>,
-    /// The desired state that the driver got last, and the paths that its probes found blocked.
+    /// The configuration that was last passed to the network driver. The next field has the network paths
+    /// that the driver's probes found blocked.
     applied: watch::Sender<Option<NodeNetwork>>,
     blocked: watch::Sender<Vec<Blocked>>,
     /// What this server lacks for tenant networks.
@@ -163,8 +164,8 @@ impl TenantNetworks {
         let (compute, follow) = watch::channel(first);
         tokio::spawn(async move {
             loop {
-                // The hypervisor drops its sender once its result is final, but the networks can still
-                // change.
+                // Keep running if `without` closes: the hypervisor drops that sender once its capabilities
+                // are final, but the networks' status can still change.
                 tokio::select! {
                     Ok(()) = without.changed() => {}
                     Ok(()) = missing.changed() => {}
@@ -210,8 +211,8 @@ impl TenantNetworks {
         }
     }
 
-    /// Reports this server's tunnels. Other servers need the key, and it shows administrators whether
-    /// encryption is in force.
+    /// Reports this server's tunnel settings to the state. Other servers need its WireGuard public key, and
+    /// the report shows administrators whether encryption is in force.
     async fn report_tunnels(&self, proposer: &Proposer, last: &mut Option<(Instant, NodeTunnels)>) {
         let Some(found) = self.driver.tunnels().await.ok().and_then(|it| it.report) else { return };
         let is_pending =
@@ -276,7 +277,7 @@ impl TenantNetworks {
         Err(self.in_force.borrow().trouble.clone().unwrap_or_else(|| "its port is not on this server".into()))
     }
 
-    /// Connects the link of an instance.
+    /// Connects an application instance's network interface to its port.
     pub async fn plug(&self, port: ResourceId) -> Result<(), NetworkError> {
         self.driver.plug(port).await
     }
@@ -365,8 +366,8 @@ fn report_repairs(proposer: &Proposer, repairs: Vec<Repair>) {
     report(proposer, Report::NetworkRepaired { what });
 }
 
-/// Sends a report in the background. Without a quorum a proposal takes seconds, during which hung processes
-/// would not be replaced.
+/// Proposes a report in the background. Without a quorum a proposal takes seconds, and waiting for it would
+/// keep the network service from replacing hung processes.
 fn report(proposer: &Proposer, report: Report) {
     let (proposer, node) = (proposer.clone(), proposer.me());
     let batch = Command::Report(ReportBatch { node, reports: vec![report] });

@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Delay before the first scrub, because a node is busy right after its start.
 const AFTER_START: Duration = Duration::from_secs(3600);
 
-/// Interval between sweeps of the shredders, whose directories are small.
+/// Interval between scans for removed files that must be overwritten. A scan is cheap, because their directories are small.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Overwrites the removed images and uploads that nothing uses any more.

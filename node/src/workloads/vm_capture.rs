@@ -47,7 +47,7 @@ pub(crate) struct HeldVolume {
     pub(crate) sources: Vec<NodeId>,
 }
 
-/// [`freeze`] with a byte stream for each volume.
+/// Like [`freeze`], but returns a byte stream for each volume.
 pub(crate) async fn capture(
     proposer: &Proposer,
     engines: &Engines,
@@ -115,8 +115,8 @@ async fn read(
     stream.write_u8(0).await?;
     stream.flush().await?;
     let consistency = receive(&mut stream).await?;
-    // Check that the heads are still current. A head that is cut off does not know that it has a successor,
-    // which is not holding writes.
+    // Check that no volume's head has been replaced. A head that is cut off would not know that, and its
+    // successor would have kept writing during the capture.
     proposer.raft.linearizable().await.map_err(failed)?;
     let now = proposer.published.state();
     for (volume, held) in volumes.iter().zip(&held) {
@@ -187,6 +187,7 @@ async fn hold_for_reader(
     })
 }
 
+/// Describes a volume whose writes are paused: its head's epoch, and the replicas that have every write.
 /// Returns `None` if the state lags behind the head, or names another head.
 pub(crate) fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
     let status = state

@@ -4,7 +4,7 @@
 //! a share:  sync ─▶ the instant T ─▶ sync ─▶ freeze a replica
 //! ```
 //! The snapshot has everything that was written before T. The first sync writes the backlog, so that the second is short and
-//! adds little from after T. The file system is not frozen, because it would stay so if `scpd` ended.
+//! adds little from after T. The share's file system is not frozen, because it would stay frozen if `scpd` exited.
 
 use std::{io, time::Duration};
 
@@ -47,7 +47,7 @@ pub async fn freeze(
     let state = proposer.published.state();
     let (nodes, server) = (sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
-    // Release 0.3 cannot sync a share.
+    // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
     if let Some(server) = server.filter(|it| *it == proposer.me() || state.level >= scp_model::Level::FOURTH)
     {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
@@ -74,7 +74,7 @@ pub async fn freeze(
     Ok(Captured { at, consistency, frozen })
 }
 
-/// A volume's size and bytes. This also works without a quorum, and for a share that cannot be synced.
+/// Returns a volume's size and contents. Reading works even without a quorum, and for a share that cannot be synced.
 pub(crate) async fn read(
     proposer: &Proposer,
     engines: &Engines,
@@ -107,8 +107,8 @@ fn not_found(why: &str) -> ClusterError {
     ClusterError::NotFound { why: why.into() }
 }
 
-/// Whether a node has yet to report its replica's file. The replicas of a new volume are in sync from their
-/// placement on, while their nodes may still be fetching its image.
+/// Whether a node has not yet reported that its replica's file exists. Being in sync does not imply that: a new
+/// volume's replicas count as in sync once they are placed, while their nodes may still be fetching the image.
 fn is_being_created(state: &State, volume: ResourceId, node: NodeId) -> bool {
     let replica = state.storage.volumes.get(&volume).and_then(|it| it.replicas.get(&node));
     state.level >= scp_model::Level::THIRD && replica.is_some_and(|it| it.storage.format.is_none())

@@ -1,4 +1,4 @@
-//! Keeps the images under this node's replicas intact, and answers the requests about damaged or differing replicas.
+//! Keeps the base images of this node's replicas intact, and answers the requests about damaged or differing replicas.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,10 +10,12 @@ use scp_volume::{ImageNeed, Volumes, snapshots::Peer};
 
 use crate::{machine::Published, proposer::Proposer, services::Service};
 
-/// Interval between rounds. Within it, a replica notices the previous round's repair and publishes that.
+/// Interval between two checks for base images that need repair. It gives a replica time to notice the
+/// previous repair and to report that.
 const INTERVAL: Duration = Duration::from_secs(6);
 
-/// Gives the images under clones checksums, and repairs them when a replica finds damage.
+/// The service that computes checksums for the base images of cloned volumes, and repairs an image when a
+/// replica finds damage in it.
 pub(crate) struct ImageRepair {
     published: Published,
     images: Arc<Images>,
@@ -26,7 +28,8 @@ impl ImageRepair {
         Self { published, images, volumes, pause: INTERVAL }
     }
 
-    /// This node's replica and its image, from one state: a revert to another image replaces both.
+    /// Returns the epoch of this node's replica and the digest of its base image. Both are read from the same
+    /// state snapshot, because a revert to another image changes both.
     fn clone_of(&self, volume: ResourceId) -> Option<(Epoch, Digest)> {
         let state = self.published.state();
         let replica = state.storage.volumes.get(&volume)?.replicas.get(&self.volumes.node())?;
@@ -46,7 +49,7 @@ impl ImageRepair {
         if attempt().await.is_ok() || !is_wanted() {
             return Ok(());
         }
-        // If the chunks cannot rebuild the stored image, this removes it, and the agent fetches it again.
+        // Verify the stored image. If it cannot be rebuilt from its chunks, it is removed, and the agent fetches it again.
         if let Err(error) = self.images.verify_base(digest).await {
             tracing::warn!(%volume, %error, "the stored image cannot be rebuilt");
         }
@@ -57,14 +60,14 @@ impl ImageRepair {
 
 impl Service for ImageRepair {
     const NAME: &str = "image-repair";
-    /// Each attempt reads a whole image.
+    /// The retry delay is long, because each attempt reads a whole image.
     const RETRY: Duration = Duration::from_secs(60);
     const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
     async fn reconcile(&mut self) -> Result<()> {
         let mut outcome = Ok(());
         for (need, volume) in self.volumes.image_needs() {
-            // The repair for an earlier volume also covers the other clones of its image.
+            // Check again: an earlier iteration may have repaired the same image for another volume.
             if self.volumes.image_needs().contains(&(need, volume)) {
                 let result = self.maintain(volume, need).await;
                 outcome = outcome

@@ -28,7 +28,7 @@ const REPLACE_EVERY: Duration = Duration::from_secs(5);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(5);
 const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Applies the city's setting to this server's budget for background work.
+/// The service that applies the city's rate limit for background work to this server.
 pub struct BackgroundBudget {
     pub published: Published,
     pub applied_mib_s: Option<u32>,
@@ -130,8 +130,8 @@ impl Service for ProcessWatchdog {
     }
 }
 
-/// Whether all replicas are in sync, so that the head can be replaced. Only the head knows what a stale
-/// replica lacks; a new head would copy everything.
+/// Whether all replicas are in sync, so that the head can be replaced cheaply. Only the running head knows
+/// which blocks a stale replica lacks; a new head would have to copy the whole volume.
 fn is_in_sync(state: &State, volume: ResourceId) -> bool {
     state
         .storage

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use crate::site::{Site, cluster, department, eventually, id, propose, start_again};
 
 const ENTRIES: u64 = 12;
-/// The index of the entry that starts another file.
+/// The index of the first entry in the second audit file.
 const SECOND_FILE: u64 = 30;
 
 /// A state, with the audit log of the commands that produced it.
@@ -108,7 +108,8 @@ fn any_changed_byte_of_the_audit_log_is_found_and_its_entry_named() {
             fs::write(&path, changed).expect("it is written");
             let check = node.check();
             let first = check.changed.first().unwrap_or_else(|| panic!("byte {at}, bit {bit}: {check:?}"));
-            // The last frame with a wrong length looks like one that is still being written.
+            // If the last frame's length is corrupt, the frame looks like an unfinished write, so the check
+            // reports only the entry before it.
             let named = first.entry.unwrap_or(first.after + 1);
             assert_eq!(named, entry.max(1), "byte {at}, bit {bit}: {check:?}");
         }
@@ -160,7 +161,7 @@ fn a_beginning_that_was_cut_off_is_found_unless_it_has_expired() {
     node.apply_to(ENTRIES);
     let (third, frames) = (node.export().entries[ENTRIES as usize - 3].hash, node.frames());
     for follows in [true, false] {
-        // A well-formed file that begins after the third entry.
+        // Replace the audit file with a well-formed one that lacks the first three entries.
         let beginning = codec::encode(1, &(third, follows)).expect("it encodes");
         fs::write(node.file(), [beginning, frames[4..].concat()].concat()).expect("it is written");
         let check = node.check();
@@ -192,7 +193,7 @@ async fn the_audit_log_of_a_backup_is_verified_after_a_rebuild_and_reaches_later
         let mut first = Node { state: State { index: REBUILT_AT, ..saved.clone() }, ..Node::new() };
         Arc::make_mut(&mut first.state.audit).complete_after = Some(REBUILT_AT);
         first.archive.restored(&first.state);
-        // Raft's own entries come first.
+        // Skip two indexes for Raft's internal entries, which precede the first command.
         first.state.index += 2;
         first.apply_to(REBUILT_AT + 3);
         for file in old.archive.files_to_back_up(NodeId(1), &saved, withheld_through).expect("listed") {

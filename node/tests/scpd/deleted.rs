@@ -125,7 +125,7 @@ async fn a_node_whose_sled_directory_is_deleted_comes_back_whole() {
     let (driver, images) = (server.engines.driver.clone(), server.images.clone());
     let daemon = start_on(server, &config).await;
 
-    // Starting another VM also proves that the agent has run a round, and observed the existing one.
+    // Start another VM. Once it runs, the agent has reconciled at least once, and so has observed the existing VM.
     let further = create_vm(&*cluster(first), project, 2).await;
     eventually("a further VM runs beside it", async || engine.running().contains_key(&further)).await;
     assert_eq!((engine.starts(vm), engine.running().get(&vm)), (1, before.get(&vm)), "it ran through");

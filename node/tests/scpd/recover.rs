@@ -80,7 +80,8 @@ async fn a_recovery_goes_on_when_its_command_is_interrupted() {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     };
-    // The request is dropped at the worst moment: the old member is gone, and the new one is not there yet.
+    // Cancel the request at the worst moment: recovery has stopped the daemon's old `Member`, and has not yet
+    // started the new one.
     tokio::select! {
         said = ask_locally::<serde_json::Value>(&city[0], "/local/recover", "{}") => panic!("it was not interrupted: {said:?}"),
         () = has_stopped => {}

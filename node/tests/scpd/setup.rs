@@ -1,4 +1,4 @@
-//! Tests the requests of the browser setup. The table `setup` of `scpctl` drives the page itself.
+//! Tests the requests of the browser setup. The test table `setup` of `scpctl` drives the page itself.
 
 use reqwest::tls::TlsInfo;
 use scp_client::{input::recovery_code::RecoveryCode, local::LocalSetup};
@@ -19,9 +19,10 @@ async fn is_listening(server: &Server) -> bool {
     TcpStream::connect((server.config.api_address.ip(), 8444)).await.is_ok()
 }
 
-/// Sends a request with the screen's code, and checks the certificate against the screen's fingerprint.
+/// Sends a request with the setup code shown on the server's screen, and checks the TLS certificate against
+/// the fingerprint shown there.
 async fn post(screen: &LocalSetup, route: &str, ticket: Uuid, body: &Value) -> (u16, Value) {
-    // An error means that a provider is already installed.
+    // Ignore an error, which only means that a crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true).tls_info(true);
     let request = client.build().expect("a client").post(format!("{}setup/{route}", screen.url)).json(body);

@@ -25,7 +25,7 @@ use crate::site::{
 /// The fixture of one release.
 struct Stored {
     dir: PathBuf,
-    /// The release's own output, by the name of the API list.
+    /// The responses that the old release gave, keyed by the name of the API list.
     lists: Vec<(String, Value)>,
 }
 
@@ -86,7 +86,7 @@ impl Stored {
     }
 }
 
-/// Fetches a complete API list as the server's root.
+/// Fetches a complete API list as the server's root user.
 async fn told(daemon: &Arc<Daemon>, name: &str, is_list: bool) -> Result<Value, String> {
     let (mut items, mut more) = (Vec::new(), String::new());
     loop {
@@ -128,14 +128,14 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             let is_up = place.starts_with("nodes ") && then.get("down") == Some(&Value::Null);
-            // `live` comes from gossip.
+            // Skip the field `live`, which comes from gossip and is not stored.
             let is_stored = |field: &str| field != "live" && !(is_up && OF_THE_SERVER.contains(&field));
             for (field, value) in then.iter().filter(|(field, _)| is_stored(field)) {
                 let now = now.get(field).unwrap_or(&Value::Null);
                 differ(&format!("{place} {field}"), value, now, found);
             }
         }
-        // A project's quotas gain the kinds that the release did not have.
+        // A project's quotas may list resource kinds that the old release did not have. Ignore those while they are unused.
         (Value::Array(then), Value::Array(now))
             if place.ends_with(" resources") && now.len() > then.len() =>
         {
@@ -168,7 +168,8 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     }
 }
 
-/// A release's message of an event in today's wording. Messages are rendered from the event, and are not stored.
+/// Converts an old release's event message to the current wording. The wording can differ because messages
+/// are rendered from the event, and are not stored.
 fn reworded(message: &str) -> String {
     message.replace("is to be copied to", "is being copied to").replace("is whole on", "was replicated to")
 }
@@ -229,13 +230,14 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         let site = Site::new();
         let clock = Shifted::to(stored.last_event().plus_ms(10 * 365 * 24 * 3600 * 1000));
         let server = start(&site, &stored, clock).await;
-        // The level rises meanwhile, and with it what databases reserve on nodes and in quotas.
-        // Backups become overdue, and an encrypted volume in the trash expires.
+        // Skip the lists that are expected to change. The city raises its format level, which increases what databases reserve on
+        // nodes and in quotas. After ten years, backups are overdue, and an encrypted volume in the trash expires.
         let changing = ["join-tokens", "nodes", "projects", "backup-schedules", "trash", "encryption"];
         assert_none(&stored, &stored.differences(&server.daemon, &changing).await);
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
-        // The other server has been down for too long to hold the level back. A city of release 0.1 skips no level.
+        // The fixture's second server has been down for so long that it does not keep the city from raising
+        // its format level. A city of release 0.1 passes through every level.
         eventually("the city is at the newest level", async || {
             cluster(&server)
                 .read(Consistency::Linearizable)

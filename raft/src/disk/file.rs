@@ -28,7 +28,7 @@ impl FileDisk {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, DiskError> {
         let dir = dir.into();
         std::fs::create_dir_all(&dir).map_err(|error| named(&dir, error))?;
-        // The log holds the city's secrets.
+        // Restrict access to the owner, because the log contains the city's secrets.
         std::fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(|error| named(&dir, error))?;
         let path = dir.join(LOCK);
         let lock = OpenOptions::new()
@@ -116,7 +116,7 @@ fn zero(file: &File, size: u64) -> std::io::Result<()> {
         return Ok(());
     }
     rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size).or_else(|error| {
-        // Some file systems cannot allocate ahead; the zeroes below do it.
+        // Some file systems do not support `fallocate`. There, writing the zeroes below allocates the space.
         if error == rustix::io::Errno::OPNOTSUPP { Ok(()) } else { Err(error) }
     })?;
     let zeroes = vec![0; ZERO_BYTES.min(size as usize)];

@@ -90,7 +90,7 @@ pub type Gate = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send 
 pub enum Executor {
     /// Calls run on a dedicated thread.
     Thread,
-    /// Calls run inline in a task, each after the gate.
+    /// Calls run inline in an async task, which awaits the `Gate` hook before each call.
     Task(Gate),
 }
 

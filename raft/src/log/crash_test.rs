@@ -116,7 +116,7 @@ pub(super) fn run(disk: &MemDisk, requests: &[Vec<Record>]) -> usize {
         if written.is_err() {
             return answered;
         }
-        // Seal only sometimes, as the writer's loop does when it is idle.
+        // Write the seal (the marker after synced records) only sometimes, because the real writer does so only when it is idle.
         if answered % 3 != 0 && writer.seal(false).is_err() {
             return answered + 1;
         }
@@ -142,7 +142,8 @@ pub(super) fn holds_a_prefix(recovered: &Recovered, requests: &[Vec<Record>], an
     }
     candidates.iter().any(|model| {
         let mut wanted = model.base;
-        // A commit position is a hint: it may be forgotten with the entries that it points into.
+        // Compare the commit position separately: it is only a hint, which recovery may drop together with
+        // the entry that it refers to.
         wanted.committed = recovered.base.committed;
         let committed_was_there =
             recovered.base.committed.is_none() || recovered.base.committed == model.base.committed;
@@ -228,7 +229,8 @@ fn a_sync_that_failed_makes_its_group_void() {
         assert!(writer.commit(&requests[failing]).is_err());
         let void_from = writer.next_group().max(void_from);
         drop(writer);
-        // The bytes are still in the page cache, where a reader would take them for durable.
+        // The unsynced bytes are still in the page cache. Pass `void_from`, so that recovery does not mistake
+        // them for durable data.
         let (_, recovered) =
             Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, Some(void_from)).expect("opens");
         assert!(holds_a_prefix(&recovered, &requests, failing), "request {failing}");
@@ -247,7 +249,7 @@ fn what_a_new_process_reads_is_durable_even_if_its_sync_failed_in_the_old_one() 
     writer.replenish().expect("there is space");
     disk.fail_syncs(1);
     assert!(writer.commit(&[Record::Vote(Ballot { term: 77, candidate: NodeId(1), won: false })]).is_err());
-    // The process dies and starts again; the page cache still has the group, and calls it clean.
+    // Restart only the process. The page cache still has the records whose sync failed, and has marked their pages clean.
     let again = disk.crash(Loss::Nothing);
     let read = open(&again).expect("opens");
     assert_eq!(read.base.vote.map(|vote| vote.term), Some(77));
@@ -302,7 +304,8 @@ fn a_spare_made_aside_is_reported_used_and_waited_for() {
     woken.recv().expect("it ends");
     aside(&mut writer).expect("it was made");
     assert!(writer.has_spare());
-    // From here on each segment is made while the one before fills up; a roll waits for it if it must.
+    // From here on, each spare segment is created in the background while the current one fills up. The
+    // writer waits if the spare is not ready in time.
     let mut written = 0;
     for index in 0..200 {
         let content = Content::Command(vec![7; 500].into());
@@ -325,7 +328,7 @@ fn purged_segments_are_written_again_and_nothing_old_is_read_from_them() {
     let mut most = 0;
     let mut waited = false;
     for index in 0..600 {
-        // Vary the lengths, so that new groups end at arbitrary offsets within the old ones.
+        // Vary the lengths, so that new record groups end at arbitrary offsets within the old groups of a recycled segment.
         let content = Content::Command(vec![7; (index as usize * 37) % 900].into());
         writer
             .commit(&[Record::Entry(LogEntry { at: position(1, index), content })])

@@ -42,7 +42,7 @@ fn a_rotten_bit_in_synced_data_is_an_error_and_never_cut() {
                     assert_eq!(rotten.bytes(name), bytes, "a damaged log is left as it is");
                     found += 1;
                 }
-                // The damage hit padding or the seal, so no record is affected.
+                // The damage hit padding or the seal (the marker after the synced records), so no record is affected.
                 Ok(recovered) => assert_eq!(recovered.entries, before.entries, "{name} byte {at}"),
                 Err(LogError::Version { .. }) => assert!(at < 16, "only the head has a version"),
                 Err(error @ LogError::Disk(_)) => panic!("{error}"),
@@ -83,7 +83,7 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
             Ok(recovered) if round % 3 == 0 => {
                 assert!((0..=requests.len()).any(|kept| holds_a_prefix(&recovered, &requests, kept)), "{at}");
             }
-            // Padding or the seal was hit.
+            // The damage hit only padding or the seal (the marker after the synced records).
             Ok(recovered) => assert!(round % 3 == 2 && answered(&recovered), "round {round} byte {at}"),
             Err(LogError::Corrupt { .. } | LogError::Version { .. }) => {}
             Err(LogError::Disk(error)) => panic!("byte {at}: {error}"),
@@ -93,10 +93,11 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
     assert!(answered(&open().expect("the original opens").1));
 }
 
-/// A seal is not synced, and may span two sectors of which only one survives a power loss.
+/// A seal (the marker after the synced records) is not synced itself. It may span two sectors, of which only
+/// one survives a power loss.
 #[test]
 fn a_torn_seal_is_no_damage_though_segments_follow() {
-    // Each entry is too large to fit after the last seal of a segment.
+    // The entry size is chosen so that each segment ends with a seal (sync marker), after which no further entry fits.
     let entry = |index| {
         Record::Entry(LogEntry { at: position(1, index), content: Content::Command(vec![7; 900].into()) })
     };
@@ -182,14 +183,14 @@ fn a_newer_format_is_named_and_not_touched() {
 async fn damage_to_the_last_group_is_an_error_also_after_a_start_that_wrote_nothing() {
     let (disk, requests) = (MemDisk::new(), workload(5, 3));
     assert_eq!(run(&disk, &requests), requests.len());
-    // Recovery clears the seal after the last group.
+    // Opening the log runs recovery, which erases the seal (sync marker) after the last record group.
     open(&disk).expect("opens");
     let names = disk.list().expect("lists");
     let last = names.iter().filter(|name| name.starts_with("segment-")).max().expect("there is one");
     let end = disk.bytes(last).iter().rposition(|&byte| byte != 0).expect("it is not empty");
 
     let _log = Log::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).expect("opens");
-    // Paused time goes on only when the writer has nothing left to do.
+    // Wait until the writer is idle: tokio's paused clock advances only then.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let rotten = disk.fork(Loss::Nothing);
     rotten.flip(last, end as u64, 0);

@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Base, Record};
 
-/// The format that this release writes; it reads all up to it.
+/// The format version that this release writes. It also reads all earlier versions.
 pub(crate) const FORMAT: u16 = 1;
 /// Size of a segment's header: one page, so that the header is never written again.
 pub(crate) const HEAD_BYTES: usize = 4096;
 /// Record groups start at file offsets that are multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Size of a group's header, which precedes its records.
+/// Size of the header of a group, which is a batch of records that are written and synced together.
 pub(crate) const GROUP_HEAD_BYTES: usize = 24;
 /// The unit in which the kernel caches and writes a file.
 const PAGE_BYTES: u64 = 4096;
@@ -36,9 +36,9 @@ const SEAL_MAGIC: u32 = 0x4c53_5246;
 /// Offset of the checksummed part of a segment's header.
 const HEAD_CHECKED_FROM: usize = 16;
 
-/// The number of zeroes to write after data that ends at `end`. It covers a group's header, so that no old
-/// data follows directly, and extends to the end of a page, since a partly written page may have to be read
-/// first.
+/// Returns how many zeroes to write after data that ends at `end`. The zeroes cover the next record group's
+/// header, so that stale data never follows directly. They extend to a page boundary, because the kernel may
+/// have to read a page before writing only part of it.
 pub(crate) fn clear_behind(end: u64, size: u64) -> usize {
     let clear = (end + GROUP_HEAD_BYTES as u64).next_multiple_of(PAGE_BYTES).min(size);
     (clear - end) as usize
@@ -63,7 +63,7 @@ pub(crate) enum HeadError {
     Malformed,
 }
 
-/// The fixed part after the checksum.
+/// The serialized body of a segment's header, which follows the checksum and the length.
 #[derive(Serialize, Deserialize)]
 struct HeadBody {
     sequence: u64,
@@ -126,7 +126,7 @@ fn head_checksum(head: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&head[..12]), &head[HEAD_CHECKED_FROM..])
 }
 
-/// Collects records into one group.
+/// Builds a group: a batch of records that are written and synced together.
 pub(crate) struct GroupBuilder {
     bytes: Vec<u8>,
     records: u32,
@@ -174,7 +174,7 @@ impl GroupBuilder {
         next
     }
 
-    /// Bytes so far, for [`GroupBuilder::split_last`].
+    /// Returns the current length in bytes, to pass to [`GroupBuilder::split_last`] if the next record does not fit.
     pub(crate) fn mark(&self) -> usize {
         self.bytes.len()
     }
@@ -193,7 +193,7 @@ impl GroupBuilder {
     }
 }
 
-/// A group found in a segment.
+/// A group (a batch of records with one checksum) that was read from a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Group<'a> {
     pub(crate) number: u64,

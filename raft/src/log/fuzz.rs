@@ -2,8 +2,8 @@
 
 use super::format::{ALIGN, Group, HEAD_BYTES, SegmentHead, parse_seal};
 
-/// Parses `bytes` as a segment: header, groups and seals. The checksums keep a fuzzer out of the records, so
-/// the bytes are also parsed as records directly.
+/// Parses `bytes` as a log segment. Fuzzed input rarely has valid checksums and would not reach the record
+/// decoder, so the bytes are also parsed directly as records.
 pub fn segment(bytes: &[u8]) {
     let salt = match SegmentHead::decode(bytes) {
         Ok(head) => {

@@ -33,7 +33,7 @@ pub(crate) struct Members {
     pub(crate) all: BTreeSet<NodeId>,
 }
 
-/// Content whose bytes are either shared, or borrowed from the read buffer.
+/// The payload of a log entry. `B` holds a command's bytes, which are either reference-counted or borrowed from the read buffer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content<B = Bytes> {
     /// A new leader's first entry.
@@ -48,7 +48,7 @@ pub(crate) struct LogEntry<B = Bytes> {
     pub(crate) content: Content<B>,
 }
 
-/// One durable change. New kinds go to the end.
+/// One durable change to the log. Add new variants at the end, because their order is part of the disk format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Record {
     Vote(Ballot),
@@ -226,7 +226,7 @@ pub(crate) mod tests {
         #[test]
         fn an_entry_survives_the_way_to_openraft_and_back(record in record()) {
             if let Record::Entry(entry) = record {
-                // openraft adds voters to the members, as it must.
+                // Convert once before comparing, because openraft normalizes a membership by adding all voters to its members.
                 let once = LogEntry::from(&Entry::from(entry));
                 prop_assert_eq!(LogEntry::from(&Entry::from(once.clone())), once);
             }

@@ -60,13 +60,13 @@ pub(crate) struct ReadSegment {
     pub(crate) index_max: Option<u64>,
 }
 
-/// Recovers the segments, oldest first, and their contents. Groups from `void_from` on failed to sync in this
-/// process, so they are discarded even if the page cache still has them.
+/// Recovers the segments, oldest first, and their contents. Record groups numbered `void_from` or higher
+/// failed to sync in this process, so they are discarded even if the page cache still has them.
 pub(crate) fn recover(
     disk: &dyn Disk,
     void_from: Option<u64>,
 ) -> Result<(Vec<ReadSegment>, u64, Recovered), LogError> {
-    // Sync the directory: a name that exists only in memory must not carry acknowledged data.
+    // Sync the directory, so that no write is acknowledged in a segment whose directory entry is not yet durable.
     disk.sync_dir()?;
     let mut sequences: Vec<u64> = disk.list()?.iter().filter_map(|name| parse_segment_name(name)).collect();
     sequences.sort_unstable();
@@ -127,7 +127,7 @@ struct Found {
     last_group_at: Option<usize>,
     next_group: u64,
     index_max: Option<u64>,
-    /// Something other than a seal or zeroes follows the last group.
+    /// The last valid record group is followed by something other than zeroes or a seal (sync marker).
     torn: bool,
 }
 
@@ -190,10 +190,10 @@ impl Scan<'_> {
     }
 }
 
-/// Ends the log after the last good group, and rewrites that group to make it durable. This is needed because
-/// a killed process or a failed sync leaves bytes that exist only in memory, and openraft treats what it
-/// reads as durable. Other remains of an unfinished write are harmless, because they cannot parse as a group
-/// without their beginning.
+/// Truncates the log after the last valid record group, and rewrites that group to make it durable. After a
+/// killed process or a failed sync, the group may exist only in the page cache, yet openraft treats what it
+/// reads as durable. Only the start of an unfinished write is erased, because the rest cannot be parsed
+/// without it.
 fn mend(file: &dyn DiskFile, bytes: &[u8], found: &Found) -> Result<bool, LogError> {
     let from = found.last_group_at.unwrap_or(found.end);
     let mut end = bytes[from..found.end].to_vec();
@@ -263,7 +263,7 @@ impl Replay {
         Ok(Recovered { base: self.base, entries: self.entries, cut: self.cut })
     }
 
-    /// Whether the log has, or had, this very entry.
+    /// Whether the log contains the entry at exactly this position, or has already purged its index.
     fn holds(&self, at: &Position) -> bool {
         if self.base.purged.is_some_and(|purged| at.index <= purged.index) {
             return true;

@@ -69,8 +69,8 @@ impl Spares {
         Ok(())
     }
 
-    /// Replenishes the spares on a separate thread, which calls `made` when it is done; call this again then.
-    /// An error belongs to the attempt that has ended.
+    /// Starts creating a spare segment on a separate thread, if none is ready. The thread calls `made` when
+    /// it is done; call this method again then to collect the spare, or the thread's error.
     pub(super) fn replenish_aside(&mut self, made: impl FnOnce() + Send + 'static) -> Result<(), DiskError> {
         if let Some(making) = &self.making {
             return match making.try_recv() {

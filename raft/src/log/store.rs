@@ -55,15 +55,15 @@ struct Memory {
     entries: VecDeque<Held>,
     /// Total size of all entries that were held since the log was opened.
     end: u64,
-    /// The index that the last snapshot covers. The next field is the size after it that triggers the next
-    /// snapshot.
+    /// The last index that the latest snapshot covers. The next snapshot is due once `snapshot_bytes` have
+    /// been logged after it.
     snapshot: Option<u64>,
     snapshot_bytes: u64,
 }
 
 struct Held {
     entry: Entry,
-    /// The entry's end offset if all entries were laid end to end.
+    /// The running total of entry sizes in bytes, up to and including this entry.
     end: u64,
 }
 
@@ -101,12 +101,13 @@ impl Log {
         self.space.clone()
     }
 
-    /// Tries again to get space; the outcome shows in [`Self::space`].
+    /// Retries allocating a spare segment. The outcome is published in [`Self::space`].
     pub(crate) async fn replenish(&self) {
         let _ = self.jobs.send(Job::Replenish).await;
     }
 
-    /// Ends the writer after everything queued. Returns the first group that is not known to be synced.
+    /// Stops the writer after all queued jobs. Returns the number of the first group (batch of records) that
+    /// is not known to be synced.
     pub(crate) async fn close(&self) -> Option<u64> {
         let committed = {
             let mut memory = self.lock();
@@ -169,7 +170,7 @@ impl Log {
         self.write(records).await
     }
 
-    /// Notified when the log outgrew its snapshot.
+    /// Returns a signal that fires when the log has grown enough for a new snapshot.
     pub(crate) fn grown(&self) -> Arc<Notify> {
         self.grown.clone()
     }
@@ -267,7 +268,7 @@ impl Memory {
         self.entries.push_back(Held { entry, end: self.end });
     }
 
-    /// Where the entry at `index` ends. Entries that are no longer held ended before all that are.
+    /// The running total of entry sizes up to and including `index`; `None` if that entry is not in memory, as after a purge.
     fn end_of(&self, index: u64) -> Option<u64> {
         let at = usize::try_from(index.checked_sub(self.first()?)?).ok()?;
         self.entries.get(at).map(|held| held.end)

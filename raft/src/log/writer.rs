@@ -89,7 +89,7 @@ impl Writer {
         Ok((writer, recovered))
     }
 
-    /// Number of the next group: all before it are synced.
+    /// Sequence number of the next group (batch of records) to write. All earlier groups are synced.
     pub(crate) fn next_group(&self) -> u64 {
         self.next_group
     }
@@ -110,8 +110,8 @@ impl Writer {
         self.spares.replenish()
     }
 
-    /// Replenishes the spares on a separate thread, which calls `made` when it is done; call this again then.
-    /// An error belongs to the attempt that has ended.
+    /// Starts creating a spare segment on a separate thread, if none is ready. The thread calls `made` when
+    /// it is done; call this method again then to collect the spare, or the thread's error.
     pub(crate) fn replenish_aside(&mut self, made: impl FnOnce() + Send + 'static) -> Result<(), DiskError> {
         self.spares.replenish_aside(made)
     }

@@ -1,4 +1,4 @@
-//! Drains jobs into groups: while one sync is in progress the next group gathers.
+//! The log writer's group commit: jobs that arrive during one sync are written together as the next group of records.
 
 use std::io;
 
@@ -15,8 +15,8 @@ use crate::{
     types::Types,
 };
 
-/// Maximum jobs queued for the writer. A follower's leader has one batch in progress, and a leader's own
-/// writes are bounded by count and bytes; this only has to exceed what arrives during one sync.
+/// Maximum number of jobs queued for the writer. It only has to exceed what arrives during one sync, which is
+/// bounded: a follower receives one batch at a time, and a leader limits its writes by count and bytes.
 pub(crate) const JOBS_MAX: usize = 1024;
 /// Approximate maximum number of records in one group. In a larger group, the first record would wait too
 /// long for the last.
@@ -40,7 +40,8 @@ pub(crate) enum Job {
     },
     /// Try again to make a spare segment.
     Replenish,
-    /// Seal, sync, and stop. Responds with the number of the first group that is not known to be synced.
+    /// Write a seal (sync marker), sync it, and stop. Responds with the number of the first record group that
+    /// is not known to be synced.
     Close {
         done: oneshot::Sender<u64>,
     },
@@ -113,13 +114,13 @@ impl WriterLoop {
     /// Completes the opening of the log on the writer's loop, so that startup need not wait for the spare
     /// segment.
     fn finish_start(&mut self) {
-        // Write a new seal, because recovery has cleared the old one. Without a seal, damage to the last
-        // group would be mistaken for a torn write.
+        // Write a new seal (the marker that the preceding records were synced), because recovery has erased
+        // the old one. Without it, corruption of the last records would be mistaken for a torn write.
         let _ = self.keep_failure(|writer| writer.seal(false));
         self.replenish();
     }
 
-    /// Writes one group: the first job and all that are queued behind it.
+    /// Writes the first job and all jobs queued behind it as one batch.
     fn turn(
         &mut self,
         first: Job,
@@ -155,7 +156,7 @@ impl WriterLoop {
         }
         if let Some(done) = closing {
             if self.failed().is_none() {
-                // A failure is stored; the response reports what is synced.
+                // Ignore the result: `keep_failure` records an error, and the response reports how far the log is synced.
                 let _ = self.keep_failure(|writer| writer.seal(true));
             }
             self.writer.settle();
@@ -212,11 +213,12 @@ impl WriterLoop {
             Some(wake) => {
                 let asked = self.writer.replenish_aside(move || {
                     if let Some(jobs) = wake.upgrade() {
-                        // The loop may have ended.
+                        // Ignore a send error, which means that the writer's loop has ended.
                         let _ = jobs.blocking_send(Job::Replenish);
                     }
                 });
-                // While another attempt is in progress, the earlier error still applies.
+                // Keep reporting the previous error until a spare segment exists, because the new attempt may
+                // still be in progress.
                 asked.err().or(before.filter(|_| !self.writer.has_spare()))
             }
         };

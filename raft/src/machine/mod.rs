@@ -24,8 +24,8 @@ pub trait Machine: Send + 'static {
     /// the log also holds Raft's own entries. On an error the state is unchanged.
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, TooNew>;
 
-    /// The place to publish the new state to readers. Called once after each batch of commands, before any of
-    /// them is answered; after a restore; and once after the log is replayed at startup.
+    /// Hook in which the machine publishes its new state to readers. Called once after each batch of commands, before
+    /// any of them is answered; after a restore; and once after the log is replayed at startup.
     fn settle(&mut self) {}
 
     /// The state as it is now; later commands do not change it.

@@ -65,7 +65,7 @@ async fn an_unknown_peer_is_unreachable_in_time(fixture: &impl Fixture) {
 }
 
 async fn a_call_to_a_silent_peer_ends_in_time_and_holds_up_no_other(fixture: &impl Fixture) {
-    // Node 2 answers nothing but "quick".
+    // Node 2 responds only to the request "quick"; all other requests hang.
     fixture.serve(
         TWO,
         Arc::new(|_, request| {

@@ -13,7 +13,7 @@ use crate::log::record::{Ballot, Position};
 pub(crate) struct Recollection {
     /// The node that the responder last voted for, or follows.
     pub(crate) ballot: Option<Ballot>,
-    /// The end of the responder's log or, if only the requester votes, the end of what was committed.
+    /// The end of the responder's log, or its last committed entry if the requester is the only voter.
     pub(crate) last: Option<Position>,
     /// The position up to which the requester once acknowledged the log.
     pub(crate) confirmed: Option<Position>,
@@ -28,7 +28,7 @@ pub(crate) struct Case<'a> {
     pub(crate) me: NodeId,
     /// The end of the returning node's own log.
     pub(crate) own: Option<Position>,
-    /// All nodes that were queried, and those that vote according to this node's own log.
+    /// All peers that were queried. The next field has the voters according to this node's own log.
     pub(crate) others: &'a BTreeSet<NodeId>,
     pub(crate) voters: &'a BTreeSet<NodeId>,
     /// The log is already known or suspected to be an outdated copy.
@@ -44,8 +44,8 @@ pub(crate) enum Verdict {
     Wait,
     /// Nothing is missing, so the node participates.
     TakesPart,
-    /// The node's log is outdated. The node participates again when its log has reached `last`, and never
-    /// votes in a ballot up to `ballot`.
+    /// The node's log is outdated. The node participates again once its log has reached `last`. It must not
+    /// vote in `ballot` or an earlier election, in which it may have voted already.
     Behind { last: Option<Position>, ballot: Option<Ballot> },
 }
 
@@ -57,7 +57,8 @@ impl Case<'_> {
 
     pub(crate) fn judge(&self) -> Verdict {
         let newest = self.answers.values().max_by_key(|answer| answer.last);
-        // A node that has only just started may not know its voters yet.
+        // Take the voters from the peer with the newest log, unless its list is empty: a peer that has just
+        // started may not know the voters yet.
         let newest = newest.filter(|answer| answer.last > self.own && !answer.voters.is_empty());
         let voters = newest.map_or(self.voters, |answer| &answer.voters);
         let has_answered = |node: &NodeId| *node == self.me || self.answers.contains_key(node);

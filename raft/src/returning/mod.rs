@@ -68,8 +68,8 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(50);
 /// Pause between rounds of queries when the nodes that have not responded may be away for long.
 const WAIT_PAUSE: Duration = Duration::from_secs(1);
-/// How often a leader records what its peers have acknowledged. If the leader has restarted too, a restored
-/// log that is younger than this may look like that of a node that merely missed some entries.
+/// How often a leader saves to disk how far each peer has acknowledged the log. If the leader restarts too,
+/// it may not detect that a peer was restored from a backup more recent than this interval.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node's return with an outdated log is reported, so that the administrator who restored its disk
 /// sees it.
@@ -100,7 +100,7 @@ pub struct OldCopy {
 pub(crate) struct Returning {
     disk: Arc<dyn Disk>,
     standing: watch::Sender<Standing>,
-    /// The code that started this node has yet to allow it to communicate.
+    /// True until `Raft::release` allows a node that was started with `Config::is_held` to communicate with its peers.
     is_held: watch::Sender<bool>,
     memory: Mutex<Memory>,
 }
@@ -173,7 +173,7 @@ impl Returning {
         }
     }
 
-    /// Nodes that recently returned with an old copy, including this one.
+    /// Nodes that recently restarted with an outdated log, possibly including the local node.
     pub(crate) fn old_copies(&self) -> Vec<OldCopy> {
         let mut memory = self.memory();
         memory.old_copies.retain(|_, (copy, at)| !copy.is_level || at.elapsed() < TOLD_FOR);
@@ -208,7 +208,7 @@ impl Returning {
 }
 
 impl Core {
-    /// Answers a returning node, and records what its request reveals about it.
+    /// Returns what this node remembers about a restarted peer, and records whether that peer's log is outdated.
     pub(crate) fn recollect(
         &self,
         from: NodeId,
@@ -238,12 +238,12 @@ impl Core {
         Recollection { ballot, last, confirmed, voters, takes_part: returning.takes_part() }
     }
 
-    /// Ensures that this node never votes in a ballot up to this one, because it may already have voted there
-    /// and lost the record.
+    /// Ensures that this node casts no conflicting vote in `ballot` or an earlier election, in which it may
+    /// have voted before it lost part of its log.
     async fn promise(&self, me: NodeId, ballot: Ballot, others: &BTreeSet<NodeId>) {
         let ballot = match ballot.candidate == me {
             false => Ballot { won: false, ..ballot },
-            // The ballot was this node's own and is over, so vote for another node in the next term.
+            // This node was itself the candidate, and must not resume that election, so vote for another node in the next term.
             true => match others.first() {
                 Some(other) => Ballot { term: ballot.term + 1, candidate: *other, won: false },
                 None => return,
@@ -256,11 +256,11 @@ impl Core {
     }
 }
 
-/// Runs until this node takes part, and all its peers know that.
+/// Runs after startup until this node participates in consensus, and all its peers know that its log is complete.
 pub(crate) async fn settle(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     let settled = async {
         let mut is_held = inner.parts.returning.is_held.subscribe();
-        // The sender lives as long as `inner`.
+        // This cannot fail, because the channel's sender lives as long as `inner`.
         let _ = is_held.wait_for(|is_held| !is_held).await;
         let has_promised = inner.core().is_some_and(|core| core.log.has_vote());
         let asks = has_promised && !scp_mutant::on("old-copy-votes");
@@ -282,15 +282,15 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
     let began = Instant::now();
     let (me, returning) = (inner.parts.config.node, &inner.parts.returning);
     let mut others = BTreeSet::new();
-    // The position that this node has lost. Once known, it is sent with each request, or the peers would
-    // assume that this node's log is complete.
+    // The log position that this node once acknowledged but has lost. Once known, it is sent with each
+    // request, or the peers would assume that this node's log is complete.
     let mut lost = None;
     loop {
-        // A failed disk is reopened meanwhile.
+        // There is no `Core` while the log is being reopened after a disk failure.
         let Some(core) = inner.core() else { return BTreeSet::new() };
         let own = core.log.last().map(Position::from);
-        // openraft's metrics name no member until its core task has run, and an empty membership would count as one in which
-        // everybody has answered. The core publishes them before it handles a request.
+        // openraft's metrics list no members until its core task has run, and with no members it would seem that all
+        // peers have answered. Wait for a no-op request: the task publishes its metrics before it handles one.
         if members_of(&core).1.is_empty() && core.raft.with_raft_state(|_| ()).await.is_err() {
             sleep(PAUSE).await;
             continue;
@@ -421,7 +421,7 @@ async fn remember_old_copy(inner: &Inner) {
     }
 }
 
-/// Records, while this node leads, what the others have acknowledged.
+/// While this node leads, periodically records how far each peer has acknowledged the log.
 pub(crate) async fn note_confirmed(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     let mut ends = false;
     while !ends {

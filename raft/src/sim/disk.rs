@@ -15,14 +15,14 @@ use crate::disk::{Disk, DiskError, DiskFile, Executor};
 /// The unit in which unsynced writes are lost.
 const SECTOR_BYTES: u64 = 512;
 
-/// What power loss does to unsynced writes and names.
+/// What a crash does to unsynced writes and directory changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// All unsynced writes and names are lost.
+    /// All unsynced writes and directory changes are lost.
     All,
     /// Nothing is lost: the process died, but the machine did not.
     Nothing,
-    /// Randomly loses sectors of each write, and a suffix of the name changes.
+    /// Random sectors of each unsynced write are lost, and so are the directory changes after a random point.
     Torn(u64),
 }
 
@@ -38,7 +38,7 @@ type Names = BTreeMap<String, Arc<Mutex<Data>>>;
 #[derive(Default)]
 struct State {
     names: Names,
-    /// Names as they are on stable storage, then after each unsynced change.
+    /// The directory entries on stable storage. `pending_names` has the directory after each unsynced change.
     durable_names: Names,
     pending_names: Vec<Names>,
     capacity: Option<u64>,
@@ -76,7 +76,8 @@ impl Written {
         }
     }
 
-    /// Applies a power loss to the write: each sector survives at random; of zeroes, a prefix does.
+    /// Applies a power loss to the write: each sector of data survives at random. If the write zero-fills a
+    /// new file, a prefix of it survives.
     fn tear(&self, pages: &mut Pages, offset: u64, rng: &mut StdRng) {
         match self {
             Self::Zeroes(length) => {
@@ -136,7 +137,8 @@ impl MemDisk {
             .iter()
             .map(|(name, data)| {
                 let live = survivors(&data.lock().expect("no panics"), loss, &mut rng);
-                // A process that merely died leaves unsynced bytes in memory: they are still unsynced.
+                // If only the process died, its unsynced writes stay in the page cache, and a later power
+                // loss can still lose them.
                 let data = data.lock().expect("no panics");
                 let (durable, pending) = match loss {
                     Loss::Nothing => (data.durable.clone(), data.pending.clone()),
@@ -340,7 +342,7 @@ impl Disk for MemDisk {
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }
-                // An error means that the disk is gone, which it reports itself.
+                // An error means that the disk was dropped. Ignore it here, because the disk operation reports its own failure.
                 let _ = stalled.wait_for(|stalled| !*stalled).await;
             })
         }))

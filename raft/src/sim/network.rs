@@ -20,7 +20,7 @@ pub struct Switch {
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<NodeId, Answerer>,
-    /// How often each node was unplugged. Ports created before that are dead.
+    /// How many times each node has been unplugged. A port created before the node's last unplugging delivers nothing.
     lives: BTreeMap<NodeId, u64>,
     cut: BTreeSet<(NodeId, NodeId)>,
     latency: Duration,

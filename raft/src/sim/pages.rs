@@ -57,10 +57,10 @@ impl Pages {
     }
 }
 
-/// The part of a stretch of bytes that lies in one page.
+/// The part of a byte range that lies in one page.
 struct Piece {
     page: usize,
-    /// The offsets within the page and within the stretch.
+    /// The piece's offset within its page. `at` is its offset within the whole byte range.
     within: usize,
     at: usize,
     length: usize,

@@ -148,7 +148,7 @@ pub struct Group {
     pub old: BTreeSet<NodeId>,
 }
 
-/// Small segments and snapshots, so that short tests cross them.
+/// Configures small segments and a low snapshot threshold, so that even short tests switch segments and take snapshots.
 pub fn small(config: &mut Config) {
     config.segment_bytes = 64 << 10;
     config.snapshot_log_bytes = 64 << 10;

@@ -27,28 +27,29 @@ played! {
         RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
         MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
         CreateArchive RunTask CancelTask EndSession SetTotp UseSecondFactor;
-    // Reports about snapshots in the replicas are not simulated: the state's tests and the table `snapshots` cover them.
+    // Reports about snapshots in the replicas are not simulated: the state's tests and the CLI test table `snapshots` cover them.
     city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
     // The simulation in `scp-keys` covers these commands, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
-    // Not simulated: golden scripts cover these commands, and the table `erasure` on real servers.
+    // Not simulated. The state's golden tests cover these commands, as does the CLI test table `erasure` on real servers.
     oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
-    // Not simulated: a golden script covers these commands, and the theft demo on real servers.
+    // Not simulated. A golden test of the state covers these commands, as does the theft demo on real servers.
     theft: SealSecrets ReplaceAuthority;
-    // Not simulated: a golden script covers this command, and the table `directories` on real servers.
+    // Not simulated. A golden test of the state covers this command, as does the CLI test table `directories` on real servers.
     directories: ChangeLogins;
     // `crate::migration` covers this command, with a finer model of guests than the cities have.
     migration: MigrateVm;
-    // Not simulated: the table `audit` exchanges these between two real cities.
+    // Not simulated. The CLI test table `audit` exchanges countersignatures between two real cities.
     partners: CountersignAudit;
-    // Not simulated: a golden script covers these commands, and the table `vault` between two real cities.
+    // Not simulated. A golden test of the state covers these commands, as does the CLI test table `vault` with two real cities.
     vaults: ChangeVault ReportVault;
-    // Not simulated: a golden script covers these commands, and the table `backups` on real servers.
+    // Not simulated. A golden test of the state covers these commands, as does the CLI test table `backups` on real servers.
     targets: ChangeTarget ReportTarget;
-    // Not simulated: a golden script covers this command, and the table `runtimes` on real servers.
+    // Not simulated. A golden test of the state covers this command, as does the CLI test table `runtimes` on real servers.
     versions: StepDatabase;
-    // Not simulated: the API's tests interrupt each step, and the table `operations` runs on real servers.
+    // Not simulated. The API's tests interrupt each step of an operation, and the CLI test table `operations`
+    // runs on real servers.
     operations: ChangeOperation;
 }
 

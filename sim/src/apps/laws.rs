@@ -41,7 +41,8 @@ impl AppLaws {
             };
             let live: Vec<Epoch> =
                 status.live.into_iter().flat_map(|it| status.web_of(it)).map(|it| it.0).collect();
-            // If the generation has changed, the application may have been stopped meanwhile.
+            // Compare only within one generation of the spec, because a change of the spec may have stopped
+            // the application on purpose.
             let served = before.get(&id).filter(|(generation, _)| *generation == app.resource.generation);
             let could_serve = served.is_some_and(|(_, epochs)| epochs.iter().any(is_well));
             if could_serve && !live.iter().copied().any(was_healthy) {
@@ -94,7 +95,7 @@ fn is_as_wanted(state: &State, instances: &Instances, app: AppRecord<'_>) -> boo
             feasibility::obstacle_of_instance(state, id, &release.template.program, needs, node, room)
                 .is_none()
         };
-        // The code's only replica may have been on a server that was lost.
+        // Also require a node that has the release's code, whose only replica may have been on a lost server.
         let code = &state.compute.images[&release.code.unwrap_or(release.template.package)];
         state.nodes.values().any(fits) && code.holders().next().is_some()
     };

@@ -16,7 +16,8 @@ use crate::{
     stalls::{Cause, Process, REPLACED_WITHIN_MS},
 };
 
-/// Chances per window, in thousandths, that a process stalls and that a server's databases are backed up.
+/// Chances per simulation step, in thousandths, that a process stalls and (next constant) that a server's
+/// databases are backed up.
 const STALL_PERMILLE: u64 = 8;
 const BACKUP_PERMILLE: u64 = 10;
 /// A hung primary is replaced by a failover, which starts after 15 s. If its successor's node is being drained, a switchover
@@ -31,7 +32,8 @@ const DAMAGE_ROUNDS: usize = 2;
 type Writes = BTreeMap<ResourceId, u64>;
 
 impl SimulatedCity {
-    /// One window of the safety phase. Members are damaged at power cuts: see [`Self::damage_member`].
+    /// Injects data faults for one step of the safety phase. Database members are damaged separately, at
+    /// power cuts: see [`Self::damage_member`].
     pub(super) fn step_data_faults(&self, rng: &mut SplitMix) {
         let at = rng.below(self.hosts.len() as u64) as usize;
         if rng.chance(BACKUP_PERMILLE) {
@@ -44,7 +46,7 @@ impl SimulatedCity {
         let Some(process) = processes.get(rng.below(processes.len().max(1) as u64) as usize) else { return };
         let until_us = self.now_us + rng.between(1_000, 30_000) * 1000;
         let cause = match process {
-            // Nothing kills an engine that no other member can replace, so this stall has an end.
+            // A stalled database engine is killed only if another member can take over, so use a stall that ends by itself.
             Process::Engine(_) => Cause::WaitsForDisk { until_us },
             Process::DatabaseProxy => Cause::Stopped,
             Process::Gateway | Process::Head(_) | Process::StorageDaemon(_) => *rng.pick(&[
@@ -88,8 +90,9 @@ impl SimulatedCity {
         self.recover()
     }
 
-    /// The time limits hold on links that lose nothing, and with clocks that agree. Here a lost packet is a lost request, which
-    /// is retried after 4 s. A server that was paused has a late clock, and as the leader it starts a failover that much later.
+    /// Removes packet loss and clock offsets, because the promised time limits assume neither. A lost packet
+    /// would delay its request by 4 s, until the retry. A server that was paused has a late clock, and as the
+    /// leader it would start a failover that much later.
     fn remove_delays(&self) {
         let lossless = Link { loss_permille: 0, ..self.options.link };
         for from in &self.hosts {
@@ -112,7 +115,7 @@ impl SimulatedCity {
         }
         let (at, process) = *rng.pick(&candidates);
         let (cause, limit_ms) = match process {
-            // No watchdog probes an engine, so the cause does not matter.
+            // No watchdog probes a database engine, so any cause of a permanent stall will do.
             Process::Engine(_) => (Cause::WaitsForDisk { until_us: u64::MAX }, FAILOVER_WITHIN_MS),
             Process::Gateway | Process::Head(_) | Process::StorageDaemon(_) | Process::DatabaseProxy => {
                 (Cause::Stopped, REPLACED_WITHIN_MS)
@@ -130,8 +133,9 @@ impl SimulatedCity {
         self.recover()
     }
 
-    /// One member of three is damaged while its server is off, and a second member's server is lost before or just after the
-    /// first one returns. The third member can show that a restored copy is old, but its gateway may hang at first.
+    /// Damages one of a database's three members while its server is off. A second member's server fails
+    /// before or just after the first returns. Only the third member can then reveal that restored data is
+    /// outdated, and its replication gateway may hang at first.
     fn play_damage(&mut self, rng: &mut SplitMix) -> Result<(), Violation> {
         self.hosts.iter().for_each(|host| self.shared.databases.back_up(host.id));
         self.pass(rng.between(3_000, 6_000))?;
@@ -192,7 +196,7 @@ impl SimulatedCity {
         self.shared.volumes.writes().into_iter().chain(self.shared.databases.writes()).collect()
     }
 
-    /// Whether each of the `active` volumes and databases has acknowledged a write since, unless it is no longer in use.
+    /// Whether each `active` volume and database that is still in use has acknowledged more writes than `since` records.
     fn have_grown(&self, active: &Writes, since: &Writes) -> bool {
         self.writes().iter().all(|(id, writes)| !active.contains_key(id) || since.get(id) < Some(writes))
     }

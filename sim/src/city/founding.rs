@@ -63,7 +63,7 @@ impl SimulatedCity {
             self.ask(0, Command::CreateJoinToken(CreateJoinToken { id, secret_digest: secret, expires_at }))?;
         }
         let used = (JoinTokenId::from_u128(1), Digest([1; 32]));
-        // Clocks differ by ten seconds at most.
+        // Try the expired token only after 12 s, because the hosts' clocks may differ by up to 10 s.
         for (from_s, (token, secret)) in [(0, used), (12, (short, secret)), (0, (good, Digest([0; 32])))] {
             let key = scp_mesh::NodeKey::generate().expect("a key can be made");
             let mut admit = self.admit(0, token, secret);

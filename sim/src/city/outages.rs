@@ -7,7 +7,7 @@ use scp_state::State;
 use super::SimulatedCity;
 use crate::checks::Violation;
 
-/// Spanning tree blocks a port for this long.
+/// Duration of an outage: the time for which the Spanning Tree Protocol blocks the ports of a restarted switch.
 const OUTAGE_MS: u64 = 30_000;
 /// Long enough to elect a leader and to mark a missing node down.
 const FAILOVER_MS: u64 = 15_000;
@@ -79,7 +79,7 @@ impl SimulatedCity {
         Ok(state.compute.vms.values().filter_map(|vm| Some((vm.id, vm.placement?.epoch))).collect())
     }
 
-    /// The position and the state of the leader with the highest term.
+    /// Returns the host index and the state of the leader with the highest term.
     fn current_leader(&self) -> Result<(usize, State), Violation> {
         let leaders = self.hosts.iter().enumerate().filter_map(|(at, host)| {
             let proposer = &host.process()?.core.proposer;

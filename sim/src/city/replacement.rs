@@ -93,7 +93,7 @@ impl SimulatedCity {
         let databases =
             state.storage.databases.keys().filter(|database| state.is_only_member(**database, lost));
         let databases = databases.map(|id| ResourceKey { kind: Kind::Database, id: *id });
-        // What is in the trash is purged with the server.
+        // Skip resources in the trash, which are purged when the server is removed.
         for key in volumes.chain(databases).filter(|key| !state.is_trashed(Subject::Resource(*key))) {
             if state.resources[&key].is_protected {
                 let subject = Subject::Resource(key);

@@ -44,7 +44,8 @@ impl SimulatedCity {
     pub(crate) fn is_settled(&mut self) -> bool {
         let Some(states) = self.states() else { return false };
         let (_, first) = &states[0];
-        // After a restart a process only knows what its snapshot holds, until it hears what is committed.
+        // Equal indexes are not enough: restarted processes have only their snapshots until they learn the
+        // commit index. So also require the highest index ever applied.
         let same = states.iter().all(|(_, state)| state.index == first.index);
         let whole = first.index >= self.laws.index();
         let up = first.nodes.values().all(Node::is_up);
@@ -62,7 +63,7 @@ impl SimulatedCity {
             && self.stray(first).is_none()
     }
 
-    /// Describes a workload that a host has without a grant, or that the state expects on a host that lacks it.
+    /// Describes a workload that is on a host where the state has not placed it, or is missing where the state has.
     fn stray(&self, state: &State) -> Option<String> {
         for host in &self.hosts {
             for (id, epoch) in host.world.running() {

@@ -86,7 +86,7 @@ impl SyntheticCity {
     }
 
     fn join(&mut self, admission: AdmitNode) {
-        // A token lives for a minute, so that those not expired stay below their bound.
+        // Advance the time, so that the one-minute join tokens expire and the number of valid tokens stays below its limit.
         self.now = self.now.plus_ms(1_000);
         let (id, expires_at) = (admission.token, self.now.plus_ms(60_000));
         let token = CreateJoinToken { id, secret_digest: Digest::default(), expires_at };

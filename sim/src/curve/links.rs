@@ -116,7 +116,7 @@ impl Transport for Link {
     }
 }
 
-/// A service that answers only the leader's silence queries.
+/// A service that answers only the leader's queries about nodes that have missed heartbeats.
 #[derive(Default)]
 pub(super) struct ProbeService {
     observer: Mutex<Option<Observer>>,

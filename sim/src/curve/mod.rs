@@ -62,7 +62,7 @@ const AFTER: Duration = Duration::from_secs(6);
 pub enum Scope {
     #[default]
     All,
-    /// Observers without gossip: stalls and kills.
+    /// Only failure detection, without gossip: members are stalled and killed.
     Deaths,
 }
 
@@ -84,7 +84,7 @@ pub struct Point {
     pub members: usize,
     pub scope: Scope,
     /// Milliseconds until a changed fact reached each direct recipient and each voter. One message in 200 is
-    /// lost; a member that misses the news in both trees waits for an exchange.
+    /// lost; a member that misses the update in both broadcast trees gets it with a later gossip exchange.
     pub spread_ms: Vec<u64>,
     /// How long after a kill the node was declared down; milliseconds.
     pub noticed_ms: Vec<u64>,

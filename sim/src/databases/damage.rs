@@ -9,7 +9,7 @@ use scp_state::State;
 use super::{Databases, Disk, Key, Things};
 use crate::{entropy::SplitMix, stalls::Process};
 
-/// How long a member waits for all other members that are up (decision 38).
+/// How long a starting member waits for all other running members to report its last sequence number (decision 38).
 const WITNESSES_AWAITED_FOR: Duration = Duration::from_secs(10);
 
 impl Databases {
@@ -20,7 +20,8 @@ impl Databases {
         here.for_each(|(_, member)| member.backup = member.disk.clone());
     }
 
-    /// From now on the caller restores only copies that the platform promises to recognize.
+    /// Requires the platform to detect every restore from now on. The caller must restore only backups that
+    /// the platform guarantees to detect as outdated.
     pub fn expect_detection(&self) {
         self.things().expects_detection = true;
     }
@@ -31,7 +32,7 @@ impl Databases {
         things.members.iter().all(|((_, id), member)| member.undamaged.is_none() || !things.is_in_use(*id))
     }
 
-    /// The databases of which a server's member may be damaged: another member has every acknowledged row.
+    /// The databases whose member on this server can safely be damaged, because another member has every acknowledged row.
     pub fn redundant_on(&self, me: NodeId) -> Vec<ResourceId> {
         let things = self.things();
         let redundant = things.statuses.iter().filter(|(id, status)| {
@@ -48,7 +49,7 @@ impl Databases {
         let member = things.member((me, database));
         let (disk, what) = match rng.below(4) {
             0 => (Disk::default(), "is deleted"),
-            // The numbers of the other members are stored beside the image.
+            // The other members' sequence numbers survive a truncation, because they are stored outside the disk image.
             1 => (Disk { witnessed: member.disk.witnessed.clone(), ..Disk::default() }, "is truncated"),
             _ => (Disk { is_primary: false, ..member.backup.clone() }, "is restored from a backup"),
         };
@@ -56,8 +57,8 @@ impl Databases {
         format!("its member of database {database} {what}")
     }
 
-    /// Takes the newest state. Where a damaged member has become the primary and no other member is confirmed, the database
-    /// waits for an administrator, who puts the member's newest data back.
+    /// Updates the simulated databases from the newest state. If a damaged member has become the primary and has no confirmed
+    /// replica, the database needs an administrator. This simulates one, by restoring the member's undamaged data.
     pub fn follow(&self, state: &State) {
         let things = &mut *self.things();
         if !things.stalls.is_enabled() {
@@ -81,8 +82,8 @@ impl Things {
         self.statuses.get(&database).is_some_and(|status| !status.is_dormant)
     }
 
-    /// The platform recognizes an older copy only by a higher number in the state or on another member that it can ask. A
-    /// restore outside this promise is undone before the member uses the data.
+    /// Undoes a restore that the platform cannot detect, before the member uses the data. Detection is guaranteed only
+    /// if the state or a reachable member has a higher sequence number than the restored disk.
     pub(super) fn undo_undetectable_restore(&mut self, key: Key, waited: Duration) {
         let member = &self.members[&key];
         let is_awaited = |peer: NodeId| !self.down.contains(&peer) && waited <= WITNESSES_AWAITED_FOR;

@@ -25,7 +25,7 @@ pub(super) struct Memory {
 }
 
 impl Things {
-    /// What a member reports instead of taking its role; none: it takes the role.
+    /// Returns the status that a member reports while it cannot take its assigned role, or `None` if it can.
     pub(super) fn obstacle(&mut self, key: Key) -> Option<MemberRun> {
         let member = self.member(key);
         if member.order.role == Role::Dormant {

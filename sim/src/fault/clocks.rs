@@ -21,7 +21,7 @@ impl Faulter {
         host.time.set_drift(drift_ppm);
     }
 
-    /// Sets a host's clock off by days. Only one clock at a time is, so that the majority stays correct.
+    /// Makes a host's clock wrong by days. Only one clock is that wrong at a time, so that the majority stays correct.
     pub(super) fn wrong_clock(&mut self, city: &SimulatedCity, at: usize) {
         let is_wrong = |offset_ms: i64| offset_ms.abs() >= HOUR_MS;
         if city.hosts.iter().any(|host| is_wrong(host.time.offset_ms.load(Ordering::Relaxed))) {

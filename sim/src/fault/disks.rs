@@ -18,7 +18,8 @@ impl Faulter {
         }
     }
 
-    /// Restores a host's disk, unless another restore is unresolved: two restored nodes cannot correct each other.
+    /// Restores a host's disk from its backup, unless another restored host has not resynced yet: two nodes
+    /// with outdated logs cannot correct each other.
     pub(super) fn put_back(&mut self, city: &mut SimulatedCity, at: usize) {
         let Some(backup) = self.backups.remove(&at) else { return };
         let is_whole = !city.hosts[at].disk.is_dead() && city.hosts[at].rot.is_none();

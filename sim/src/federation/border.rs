@@ -18,7 +18,7 @@ pub struct Border {
     pub behind_firewall: Option<usize>,
     /// Servers of the second city.
     second: BTreeSet<NodeId>,
-    /// When something last went out through the firewall.
+    /// For each pair of servers, when a packet last left through the firewall.
     sent_us: BTreeMap<(NodeId, NodeId), u64>,
 }
 

@@ -46,13 +46,16 @@ const SITES: [Site; 2] = [
     Site { number: 1, name: "manchester", country: "GB", has_partner: true },
 ];
 
-/// Mean times between two requests, two changes by administrators, and two changes of the border.
+/// Mean time between two user requests. The next constants are the same for administrators' changes, and for
+/// changes to the link between the cities.
 const ASK_EVERY_MS: u64 = 120;
 const CHANGE_EVERY_MS: u64 = 800;
 const BORDER_EVERY_MS: u64 = 6_000;
-/// Mean time until the next treaty is offered. Only a new one changes the terms, or follows one that was left.
+/// Mean time between two treaty offers. New treaties are needed to change the terms, and to continue after a
+/// city has left its treaty.
 const SIGN_EVERY_MS: u64 = 3_000;
-/// Time limit for a request that can succeed: a leader dials every 30 s, and one attempt may just have failed.
+/// Time limit for a request that can succeed. A leader tries to connect to the other city every 30 s, and an
+/// attempt may just have failed.
 const PATIENCE_MS: u64 = 90_000;
 /// Time limit for a write in a healthy city, including an election.
 const WRITE_MS: u64 = 10_000;
@@ -94,7 +97,7 @@ impl Federation {
         let Faults { crash, power, pause, partition, cut, disk_stall, isolate, restart, .. } = drawn.faults;
         let options = Options {
             nodes: settings.nodes.unwrap_or(3),
-            // A request needs both cities: at a single city's fault rate, few would be answered.
+            // Make faults rarer. A request needs both cities to work, so few would succeed at the usual fault rate.
             fault_every_ms: 3 * drawn.fault_every_ms,
             faults: Faults {
                 crash,
@@ -107,7 +110,7 @@ impl Federation {
                 restart,
                 ..Faults::default()
             },
-            // An entry has at most a quarter of a segment, and a treaty some 6 KiB.
+            // Use segments large enough for a treaty of about 6 KiB: a log entry may take at most a quarter of a segment.
             sizes: Sizes { segment_bytes: 64 << 10, ..drawn.sizes },
             ..drawn
         };
@@ -304,7 +307,7 @@ impl Federation {
             city.kill(at);
         }
         self.wait(SPREAD_MS)?;
-        // A city that cannot dial must wait until the other city's leader does.
+        // A city that cannot open connections to its partner must wait until the partner's leader connects.
         let waits =
             self.net.lock().border.as_ref().and_then(|border| border.behind_firewall).map(|city| 1 - city);
         for server in self.servers() {

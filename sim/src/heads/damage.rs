@@ -8,12 +8,12 @@ use scp_volume::core::{Command, Core, Proof, proof::Trust};
 
 use super::{CELLS, HeadRig, NODES};
 
-/// What a replica has beside its data.
+/// A replica's metadata, which shows how current its data is, and its last backup.
 #[derive(Clone)]
 pub(super) struct Files {
     pub(super) proof: Proof,
     backup: ([u64; CELLS], Mark),
-    /// The replica lost data, and no head has marked it since.
+    /// The replica lost data, and has not stored a numbered flush (`Mark`) from a head since.
     is_damaged: bool,
 }
 
@@ -48,16 +48,19 @@ impl HeadRig {
         }
     }
 
-    /// Whether only a peer can show that a replica is old. The platform's promise then needs that peer to answer.
+    /// Whether a damaged replica looks valid by itself, so that only a comparison with another replica
+    /// reveals it as outdated. Detection is then guaranteed only if that other replica responds.
     fn has_invisible_damage(&self) -> bool {
         let mut damaged =
             self.disks.values().filter(|disk| disk.files.is_damaged).map(|disk| disk.files.proof);
         damaged.any(|proof| proof.trust != Trust::Modified && proof.mark.covers(self.city.required))
     }
 
-    /// Starting with equal replicas, one loses acknowledged writes. It may be stale by then, and the head may be lost too.
+    /// Makes one of several identical replicas lose acknowledged writes. Before it recovers, the city may
+    /// mark it stale, or the head may die.
     pub(super) fn damage_and_recover(&mut self) {
-        // None of these marks is reported to the city.
+        // Run writes and flushes without reporting to the city, so that the replicas' flush numbers (marks)
+        // get ahead of the city's record.
         for _ in 0..120 {
             match self.draw(10) {
                 0 => self.tick(),
@@ -121,7 +124,8 @@ impl HeadRig {
         let (kind, lowest) = (self.draw(3), self.core.sync().mark);
         let disk = self.disks.get_mut(&node).expect("it was listed");
         let (cells, mark) = if kind == 0 { ([0; CELLS], Mark::EMPTY) } else { disk.files.backup };
-        // A block-level restore shows only by its mark.
+        // A block-level restore leaves no sign that the file was modified. Simulate one only if its older
+        // flush number (mark) makes it detectable.
         let is_older = mark < lowest && mark < disk.files.proof.mark;
         let trust = if kind < 2 && is_older { Trust::Restarted } else { Trust::Modified };
         (disk.durable, disk.memory) = (cells, cells);

@@ -148,7 +148,8 @@ fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, m
     // Use the minimum cost, because no user logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
-    // A process builds its table of routes once. On this thread, that would shift the hash keys of its first seed alone.
+    // Build the process-wide route table on another thread. On this thread it would change the hash keys of
+    // only the first seed that the process runs, which would break determinism.
     static ROUTES: std::sync::Once = std::sync::Once::new();
     ROUTES.call_once(|| std::thread::scope(|scope| drop(scope.spawn(|| api.router_local()))));
     core.spawn(api.run_operations(core.stopping()));

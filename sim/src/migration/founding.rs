@@ -1,4 +1,4 @@
-//! A city of three servers at the newest level, with one VM whose disk is a volume.
+//! A city of three servers at the newest format level, with one VM whose disk is a volume.
 
 use scp_model::{
     Actor, CityId, Command, DepartmentId, Digest, JoinTokenId, Level, NodeId, ProjectId, PublicKey,

@@ -31,7 +31,7 @@ struct Head {
     has_opened: bool,
     /// Only a record of the head's epoch is left, so that the head never runs again.
     is_removed: bool,
-    /// Stale replicas that the head has resynced under this revision, and writes to.
+    /// Replicas that the head's current configuration lists as stale, but that the head has resynced and writes to.
     level: BTreeSet<NodeId>,
 }
 
@@ -48,7 +48,7 @@ enum Stage {
     Copying,
     /// The source is paused, and the destination has its last state.
     Copied,
-    /// The destination keeps the guest whatever becomes of the stream.
+    /// The transfer is complete: the destination keeps the guest even if the migration stream breaks.
     Finished,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Machines {
     pub(super) all: BTreeMap<NodeId, Machine>,
     pub(super) acknowledged: u64,
     pub(super) boots: u64,
-    /// Whether the last head that opened the volume was ended otherwise than by a close.
+    /// Whether the last head that opened the volume ended without closing it.
     is_unclosed: bool,
     pub(super) broken: Option<String>,
 }
@@ -117,7 +117,7 @@ impl Machine {
         }
     }
 
-    /// Kills `scpd`. A source guest that was paused for the last pass stays paused.
+    /// Kills `scpd`. A source guest that was paused for the migration's final memory copy stays paused.
     pub(super) fn end_scpd(&mut self) {
         (self.sending, self.outcome) = (None, None);
         self.events.clear();
@@ -268,7 +268,8 @@ impl Machines {
         vec![Fact::Migration(migration(epoch, run)), self.on(me).guest_fact()]
     }
 
-    /// libvirt resumes the source. A destination that has finished keeps a whole guest, which is outdated from now on.
+    /// Breaks the migration stream, after which libvirt resumes the source guest. A destination that has
+    /// received everything keeps its copy of the guest, which is outdated from then on.
     pub(super) fn cut_stream(&mut self, me: NodeId) {
         let Some((send, stage)) = self.on(me).sending else { return };
         if stage >= Stage::Copied && self.on(me).run() == Some(RunState::Paused) {
@@ -349,7 +350,7 @@ impl Machines {
         Some(vec![Fact::Head(HeadFact { run: HeadRun::Closed, ..fact })])
     }
 
-    /// The writes on a replica, if it serves this head.
+    /// Returns the number of writes on the node's replica, or `None` if that replica does not serve this head.
     fn served(&self, order: &EnsureHead, node: NodeId) -> Option<u64> {
         let replica = self.all.get(&node)?.replica.as_ref()?;
         let is_meant = replica.fact.epoch == order.replicas.get(&node)?.epoch;
@@ -385,7 +386,7 @@ impl Machines {
         Some(HeadFact { volume: order.volume, epoch: order.epoch, run: head.ended.clone().unwrap_or(run) })
     }
 
-    /// The head opens and resyncs, and its guest writes once.
+    /// Runs one step of this node's head: it opens the volume and resyncs replicas, and its guest writes once.
     pub(super) fn work(&mut self, me: NodeId) {
         self.write(me);
         let news = self.shown_head(me);

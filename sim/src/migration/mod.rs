@@ -34,7 +34,7 @@ const VM: VmId = VmId::from_u128(1);
 const IMAGE: ImageId = ImageId::from_u128(1);
 const STEPS: usize = 4_000;
 const STEP_MS: u64 = 20;
-/// The time that passes in a round without faults, and how many rounds something may take.
+/// The simulated time per fault-free round, in which all components take a step. A wait fails after `ROUNDS_MAX` rounds.
 const ROUND_MS: u64 = 2_000;
 const ROUNDS_MAX: usize = 400;
 
@@ -234,7 +234,7 @@ impl MigrationRig {
         self.scpd(node).agent.observed(facts);
     }
 
-    /// Applies the log, takes events, and plans.
+    /// Brings the node up to the newest state, passes pending driver events to its agent, and lets the agent plan.
     fn catch_up(&mut self, node: NodeId) {
         (self.scpd(node).applied, self.scpd(node).heard_at) = (self.history.len(), self.now);
         self.plan(node);
@@ -268,7 +268,7 @@ impl MigrationRig {
         }
     }
 
-    /// Events from before an op are not delivered after its result.
+    /// Delivers pending driver events to the agent, so that an event from before an op never arrives after the op's result.
     fn plan_with_events(&mut self, node: NodeId) {
         if !self.machines.on(node).events.is_empty() {
             self.plan(node);
@@ -380,7 +380,8 @@ impl MigrationRig {
         self.schedule();
         let to = self.vm().migration().ok_or_else(|| format!("{what} begins no migration"))?.to;
         trouble(self, to);
-        // A VM that is restarted may be placed on the hung hypervisor, as any new VM.
+        // Also accept a placement on the hung hypervisor, where the VM cannot run: the scheduler may put a
+        // restarted VM there like any new VM.
         let has_left = |rig: &Self| {
             let is_hung = |at: NodeId| rig.machines.all[&at].is_hypervisor_hung;
             rig.vm()

@@ -28,7 +28,8 @@ impl Volumes {
                 defect.to_string()
             }
             Defect::Outdated => {
-                // A block-level restore shows only by its mark.
+                // A block-level restore leaves no sign that the file was modified. Simulate one only if its
+                // older flush number (mark) makes it detectable.
                 let is_block_level = copy.backup.proof.mark < status.mark && rng.chance(500);
                 copy.file = copy.backup;
                 copy.file.proof.trust = if is_block_level { Trust::Restarted } else { Trust::Modified };
@@ -38,8 +39,9 @@ impl Volumes {
         Some(format!("its replica of volume {volume} {what}"))
     }
 
-    /// Takes the newest state. Where a damaged replica has become the only one in sync, an administrator puts its newest
-    /// file back: nothing else has the data. Not where a head has selected it: that mistake must show.
+    /// Updates the simulated volumes from the newest state. If a damaged replica has become the only one in
+    /// sync, no replica has the data, so this restores its undamaged file as an administrator would. A
+    /// damaged replica that a head already uses is left alone, because the checks must detect that bug.
     pub fn follow(&self, state: &State) {
         let things = &mut *self.things();
         for event in state.events_from(things.next_event).into_iter().flatten() {

@@ -17,7 +17,7 @@ use super::Copy;
 use crate::stalls::{Process, Stalls};
 
 const BLOCK: Range = Range { from: 0, to: BLOCK_BYTES };
-/// A replica is backed up once in this many marks.
+/// A replica is backed up once per this many numbered flushes.
 const BACKUP_EVERY: u64 = 32;
 
 type Copies = BTreeMap<(NodeId, ResourceId), Copy>;
@@ -38,15 +38,16 @@ pub(super) struct Head {
     /// How the head ended; `None` while it runs.
     pub(super) ended: Option<HeadRun>,
     core: Core,
-    /// The connected replicas, each with the start of its process that the connection leads to.
+    /// The connected replicas, each with its process's start count at the time of connecting. A restart breaks the connection.
     links: BTreeMap<NodeId, u64>,
-    /// Numbers of the guest's writes, and what was read for a resync.
+    /// The sequence number of each guest write, by request id. `read` has the values that were read for a resync.
     written: BTreeMap<Ticket, u64>,
     read: BTreeMap<Ticket, u64>,
     /// The number of the guest's last write, once the guest has started.
     writes: Option<u64>,
     unanswered: Option<Ticket>,
-    /// The reported mark. A head reports only its first, so that the city can settle.
+    /// The numbered flush (mark) that is reported to the city. A simulated head reports only its first, so
+    /// that the state stops changing.
     reported: Mark,
 }
 
@@ -72,7 +73,8 @@ impl Head {
         self.writes.is_some() && self.ended.is_none()
     }
 
-    /// Whether the head has admitted this start of a replica as in sync.
+    /// Whether the head is connected to the node's replica and treats it as in sync. `start` is the start
+    /// count of the replica's process.
     pub(super) fn uses(&self, node: NodeId, start: u64) -> bool {
         let is_in_sync = self.order.replicas.get(&node).is_some_and(|replica| replica.is_in_sync);
         let is_linked = self.ended.is_none() && self.links.get(&node) == Some(&start);
@@ -136,7 +138,7 @@ impl Head {
         }
     }
 
-    /// Whether every replica in sync has stored the closing mark.
+    /// Closes the volume, and returns whether every in-sync replica has stored the final numbered flush (mark).
     pub(super) fn close(&mut self, copies: &mut Copies) -> bool {
         if self.unanswered.is_none() {
             self.unanswered = Some(self.core.close());
@@ -220,7 +222,7 @@ impl Head {
             Command::Write(_) | Command::Zero(_) => match (self.read.get(&ticket), self.written.get(&ticket))
             {
                 (Some(writes), _) => file.writes = *writes,
-                // A guest's write does not bring back earlier ones that the replica lacks.
+                // Count a guest's write only if the replica has all earlier writes, so that a gap stays visible.
                 (None, Some(number)) if *number == file.writes + 1 => file.writes = *number,
                 (None, _) => {}
             },

@@ -65,7 +65,7 @@ pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
 
 /// Compiles `scp-chaos`, and returns its path.
 pub fn build_chaos() -> Result<PathBuf> {
-    // Build it together with `scpd` and `scpctl`, so that their dependencies have the same features.
+    // Build `scp-chaos` together with `scpd` and `scpctl`, so that their dependencies have the same features.
     build_programs(&["--package", "scp-daemon", "--package", "scp-cli", "--package", "scp-chaos"], &[])?;
     Ok(target_dir()?.join("debug/scp-chaos"))
 }
@@ -104,7 +104,8 @@ pub fn target_dir() -> Result<PathBuf> {
     Ok(PathBuf::from(dir))
 }
 
-/// Builds one program alone: with another it would share the features of their dependencies.
+/// Builds one binary in a separate cargo run, so that cargo does not unify its dependencies' features with
+/// those of another binary.
 pub fn build_alone(profile: &str, binary: &str, selection: &[&str]) -> Result<PathBuf> {
     packages::install(&[Step::Build])?;
     run(cargo(&["build", "--locked", "--profile", profile, "--bin", binary]).args(selection))?;

@@ -34,7 +34,8 @@ osc-lib==4.7.1
 keystoneauth1==5.20.0
 ";
 const TEMPEST: &str = "tempest==47.0.0\n";
-/// Ansible with a pinned SDK: its `openstack.cloud` uses `openstack.version` without an import, which fails with the newest.
+/// Requirements for Ansible. The SDK is pinned, because Ansible's `openstack.cloud` uses `openstack.version`
+/// without importing it, which fails with the newest SDK.
 const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.8.0\n";
 const HORIZON: &str = "\
 horizon==27.0.0
@@ -47,7 +48,8 @@ setuptools<81
 ";
 const TOFU: [&str; 2] = ["opentofu=1.11.5", "terraform-provider-openstack=1.31.0"];
 
-/// The step `openstack`: the command-line client, on a city of one server, which a busy machine cannot leave without a quorum.
+/// The test step `openstack`: tests OpenStack's command-line client. The city has one server, so that it
+/// cannot lose its quorum on a busy machine.
 pub fn client() -> Result<()> {
     with_city(1, "openstack-clients", CLIENTS, |bench| bench.run("client.py", &[]))
 }
@@ -88,12 +90,12 @@ pub fn horizon() -> Result<()> {
     with_city(1, "openstack-horizon", HORIZON, |bench| bench.run("dashboard.py", &[]))
 }
 
-/// The step `openstack-list`: the time for a list of 1,000 servers.
+/// The test step `openstack-list`: measures how long listing 1,000 OpenStack servers (VMs) takes.
 pub fn list() -> Result<()> {
     with_city(1, "openstack-clients", CLIENTS, |bench| bench.run("listing.py", &[]))
 }
 
-/// The step `openstack-cloud-init`: what Nova leaves to the guest, in Debian with its own cloud-init.
+/// The test step `openstack-cloud-init`: tests the setup that OpenStack delegates to cloud-init, in a real Debian guest.
 pub fn cloud_init() -> Result<()> {
     packages::install(&[Step::Debian, Step::Pilots])?;
     let image = demo::pilots::image::debian()?;
@@ -123,7 +125,8 @@ fn with_city(
     let options = Options { count: servers, ..Options::default() };
     let mut city = guest::city(&cargo::build_binaries()?, &options)?;
     demo::found_quietly(&mut city)?;
-    // Some tests stop servers whose disks do not boot.
+    // Shorten the timeout, because some tests stop VMs whose disks are not bootable, and which therefore
+    // ignore the shutdown request.
     city.scpctl("n1", &["settings", "set", "--shutdown-timeout", "30s"])?;
     let dir = city.share().join("openstack");
     fs::create_dir(&dir)?;
@@ -153,7 +156,8 @@ impl Bench<'_> {
     }
 }
 
-/// A cached directory for `recipe`, which `build` fills unless an earlier call has finished.
+/// Returns a cache directory keyed by the hash of `recipe`, the build's inputs. `build` fills it unless an
+/// earlier build has completed.
 fn cached(name: &str, recipe: impl Hash, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     recipe.hash(&mut hasher);

@@ -370,7 +370,7 @@ fn simulate(words: &[String], options: &[&str]) -> Result<String> {
     output(apt_install(words, options).arg("--simulate"))
 }
 
-/// Names of packages that a simulation removes for good.
+/// Returns the packages that a simulated apt run removes and does not reinstall.
 fn removed(simulation: &str) -> Vec<&str> {
     let named = |line: &str| simulation.lines().any(|other| other.starts_with(&format!("Inst {line} ")));
     let names = simulation.lines().filter_map(|line| line.strip_prefix("Remv ")?.split(' ').next());

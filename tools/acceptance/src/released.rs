@@ -14,7 +14,7 @@ use crate::{
     progress,
 };
 
-/// The commit of the newest release, 0.3. Whoever makes a release names it here and runs `cargo xtask fixture`.
+/// The commit of the newest release, 0.3. For a new release, update it and run `cargo xtask fixture`.
 pub const NEWEST: &str = "54c6d333";
 /// The commit of release 0.1, which was installed by hand.
 pub const FIRST: &str = "18c50fd";

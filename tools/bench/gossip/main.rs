@@ -47,7 +47,8 @@ use anyhow::{Context, Result, bail, ensure};
 const INSIDE: &str = "SCP_BENCH_GOSSIP_INSIDE";
 const MEMBERS: usize = 100;
 const MEMBERS_QUICK: usize = 40;
-/// Maximum number of members: one gossip cell, and as many as a machine with two cores can start.
+/// Maximum number of members. This many fit in one cell (group of nodes) of the gossip topology, and a
+/// machine with two cores can still start them.
 const MEMBERS_MAX: usize = 200;
 /// Minimum number of members. With fewer, none would remain to observe those that are killed.
 const MEMBERS_MIN: usize = 10;

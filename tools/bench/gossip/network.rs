@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::sides::Which;
 
-/// The /16 prefix of a side's addresses.
+/// The /16 address prefix of one of the compared systems (ours or serf).
 fn prefix(side: Which) -> [u8; 2] {
     match side {
         Which::Ours => [127, 1],
@@ -40,7 +40,7 @@ pub fn up() -> Result<()> {
     nft(&rules)
 }
 
-/// Drops this percentage of packets, on both sides.
+/// Drops this percentage of packets, for both our members and serf's.
 pub fn lose(percent: u8) -> Result<()> {
     let drop = format!("ip daddr 127.0.0.0/8 numgen random mod 100 < {percent} drop");
     nft(&format!("add rule inet bench lost {drop}\n"))
@@ -50,7 +50,7 @@ pub fn lose_nothing() -> Result<()> {
     nft("flush chain inet bench lost\n")
 }
 
-/// Bytes that the members of a side have sent so far, with IP headers.
+/// Bytes that the members of one system (ours or serf) have sent so far, including IP headers.
 pub fn sent(side: Which) -> Result<u64> {
     let listed = Command::new("nft").args(["-j", "list", "counters", "table", "inet", "bench"]).output();
     let text = listed.context("nft cannot be started")?.stdout;
@@ -84,7 +84,7 @@ fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// See [`crate::sides::check_parsers`].
+/// Tests the parser of the byte counters at run time, for the same reason as [`crate::sides::check_parsers`].
 pub fn check_parser() {
     let listed = serde_json::json!({ "nftables": [
         { "metainfo": { "version": "1.0.6" } },

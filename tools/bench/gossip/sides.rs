@@ -59,7 +59,7 @@ pub struct Line {
     pub heard: Heard,
 }
 
-/// The processes of one side.
+/// The processes of one of the two compared systems.
 pub struct Side {
     pub which: Which,
     pub processes: Vec<Process>,
@@ -108,7 +108,7 @@ impl Side {
         Ok(())
     }
 
-    /// Sends a line to every member, in place of the Raft log.
+    /// Sends a line to every member's stdin. This stands in for replication through the Raft log.
     pub fn broadcast_line(&mut self, line: &str) {
         for at in &self.alive {
             self.processes[*at].send_line(line);

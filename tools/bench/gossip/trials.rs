@@ -33,9 +33,9 @@ const STALL: Duration = Duration::from_secs(2);
 const STALLED_PERCENT: usize = 5;
 const LOSS_PERCENT: u8 = 10;
 const LOSS: Duration = Duration::from_secs(30);
-/// Wait after a fault, by the end of which both sides have resolved their suspicions.
+/// How long to wait after a fault, until both systems have decided whether their suspected members are dead.
 const AFTER: Duration = Duration::from_secs(20);
-/// Number of first members that are never stalled or killed. They include the leader.
+/// Members with an index below this are never stalled or killed. They include the leader.
 const SPARED: usize = 5;
 
 /// A live member that was wrongly declared dead.

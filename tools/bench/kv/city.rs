@@ -158,7 +158,7 @@ impl LoopbackCity {
     }
 }
 
-/// Builds the value that both sides write: a unique OpenSSH key with a comment, 256 bytes in all.
+/// Builds the value that is written to both etcd and the city: a unique OpenSSH key with a comment, 256 bytes in all.
 pub fn value(id: Uuid) -> String {
     const BYTES: usize = 256;
     let mut blob = b"\x00\x00\x00\x0bssh-ed25519\x00\x00\x00\x20".to_vec();

@@ -97,7 +97,7 @@ pub struct WatchResponse {
     pub events: Vec<Vec<u8>>,
 }
 
-/// One connection; clones share it, as gRPC's streams do.
+/// A gRPC connection to etcd. Clones share the connection.
 #[derive(Clone)]
 pub struct Client(Grpc<Channel>);
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::Instant};
 
-/// The results of one period of load on one side.
+/// The results of one period of load on one system (etcd or the city).
 #[derive(Debug, Clone, Copy)]
 pub struct Run {
     pub per_second: f64,
@@ -18,7 +18,7 @@ pub struct Run {
     pub p99_ms: f64,
 }
 
-/// Puts load on a side. `operation` is given the client's number.
+/// Generates load on one system (etcd or the city). `operation` is given the client's number.
 pub async fn run<F, Fut>(
     clients: usize,
     window: Duration,

@@ -47,7 +47,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use watch::Way;
 
-/// The allocator for the clients of both sides.
+/// The memory allocator of this process, which runs the clients of both etcd and the city.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -328,8 +328,9 @@ fn print_goal(name: &str, regime: &str, value: f64, sign: &str, goal: f64, unit:
     );
 }
 
-/// Counts both sides' syncs under 64 clients. strace slows them down, so this run enters no ratio. A write is
-/// acknowledged when two of three members have synced it, and a sync covers at most the writes in flight.
+/// Counts the disk syncs of etcd and of the city under 64 clients, and checks that there are enough: each
+/// write must be synced by two of three members, and one sync covers at most the writes in flight. strace
+/// slows the servers down, so this run's throughput is not compared.
 async fn count_syncs(regime: &str, both: &Both, dir: &Path) -> Result<()> {
     for ours in [false, true] {
         let pids = if ours { both.city.pids() } else { both.etcd.pids() };
@@ -352,7 +353,7 @@ async fn count_syncs(regime: &str, both: &Both, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Kills the leader again and again, on both sides.
+/// Measures the failover time of etcd and of the city, by killing each one's leader `count` times.
 async fn failovers(count: usize, both: &mut Both) -> Result<()> {
     let (mut theirs, mut ours) = (Vec::new(), Vec::new());
     for _ in 0..count {

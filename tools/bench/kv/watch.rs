@@ -39,7 +39,7 @@ pub const PER_SECOND: f64 = 500_000.0;
 const CHANGES: usize = 200;
 /// Number of writers, enough that there is always an event to deliver.
 const WRITERS: usize = 32;
-/// Watchers that share a connection; a node takes 128 requests on one.
+/// Number of watchers that share a connection. A node allows 128 concurrent requests per connection.
 const SHARING: usize = 100;
 const OPEN_MAX: Duration = Duration::from_secs(60);
 /// Timeout for all deliveries. It is not a performance goal.

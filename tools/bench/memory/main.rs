@@ -139,7 +139,7 @@ async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: u
     for (name, in_order) in [("restart_after_kill", false), ("restart_after_stop", true)] {
         let mut taken = Vec::new();
         for _ in 0..times {
-            // Each measurement begins by stopping or killing a running node.
+            // Start the node first, because each measurement begins by stopping or killing it.
             node.start()?;
             node.ready().await?;
             if in_order {

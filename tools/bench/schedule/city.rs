@@ -28,7 +28,7 @@ const FLAVORS: [(u64, Resources); 5] = [
     (8, Resources { vcpus: 2, memory_mib: 4_096, disk_mib: 20_480 }),
     (2, Resources { vcpus: 8, memory_mib: 16_384, disk_mib: 40_960 }),
 ];
-/// Percentages of the VMs that are bound to a zone, and that are in an anti-affinity group.
+/// Percentage of VMs that are bound to a zone. `GROUPED` is the percentage in an anti-affinity group.
 const ZONED: u64 = 10;
 const GROUPED: u64 = 10;
 /// Number of VMs in an anti-affinity group.
@@ -191,8 +191,8 @@ impl Fleet {
         let flavor = flavor.expect("the shares are a hundred together");
         let zone = (draw >> 8) % ZONES;
         let kind = (draw >> 16) % 100;
-        // A group's VMs are created consecutively, as in practice, so group membership is decided once for
-        // each run of VMs.
+        // The VMs of an anti-affinity group are created consecutively, as in practice, so decide membership
+        // once per `GROUP_SIZE` VMs.
         let run = number / GROUP_SIZE;
         let in_group = scrambled(run ^ 0x5eed << 40) % 100 < GROUPED;
         let mac = (number.wrapping_mul(0x9e_3779_b97f) & 0xff_ffff_ffff).to_be_bytes();

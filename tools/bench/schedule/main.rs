@@ -38,13 +38,13 @@ use scp_state::invariants;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Number of VMs created between two rounds, all of which one round can place.
+/// Number of VMs created between two scheduler rounds. It is small enough for one round to place them all.
 const BATCH: u64 = COMMANDS_MAX as u64 / 4 * 3;
 const NODES: u64 = 6_100;
 const VMS: u64 = 2_000_000;
-/// One round in this many is compared with the exhaustive choice.
+/// Every this many scheduler rounds, a placement is checked against an exhaustive search of all nodes.
 const CHECK_EVERY: usize = 250;
-/// Number of timed rounds with a single pending VM.
+/// Number of timed scheduler rounds with a single pending VM.
 const LONE_ROUNDS: usize = 500;
 /// Number of VMs in the node loss scenario. A fifth of them are on the lost nodes.
 const LOSS_VMS: u64 = 10_000;
@@ -199,7 +199,7 @@ fn check(city: &Fleet) {
     }
 }
 
-/// Times rounds with a single pending VM, in the full city.
+/// Times scheduler rounds with a single pending VM, in the full city.
 fn lone_rounds(mut city: Fleet) {
     let (mut times, cpu_before) = (Vec::new(), cpu());
     for _ in 0..LONE_ROUNDS {

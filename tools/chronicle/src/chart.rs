@@ -44,7 +44,7 @@ pub struct Chart {
     pub marks: Markup,
     pub width: u64,
     pub height: u64,
-    /// Number of marks omitted because of the limit.
+    /// Number of chart elements that were omitted because of `MARKS_MAX`.
     pub left_out: usize,
 }
 
@@ -62,7 +62,7 @@ struct Draw<'a> {
     scale: Scale,
     marks: usize,
     left_out: usize,
-    /// Where each tenancy was drawn, for the curves between them.
+    /// Where each tenancy (a VM's stay on a node) was drawn, for the curves that show VMs moving.
     places: Vec<(&'a Tenancy, f64)>,
 }
 
@@ -103,7 +103,8 @@ fn bottom(bands: &[Band]) -> u64 {
     bands.last().map_or(AXIS, |band| band.top + band.height + GAP)
 }
 
-/// Puts spans into lanes so that none overlaps another; an empty lane is used again, the preferred first.
+/// Assigns time spans to lanes (sub-rows of the chart) so that they do not overlap. Holds the time until
+/// which each lane is occupied. Free lanes are reused, starting with the caller's preferred lane.
 #[derive(Default)]
 struct Lanes(Vec<Micros>);
 
@@ -122,7 +123,7 @@ impl Lanes {
 }
 
 impl<'a> Draw<'a> {
-    /// Whether one more mark fits.
+    /// Whether another chart element can be drawn without exceeding `MARKS_MAX`.
     fn fits(&mut self) -> bool {
         let fits = self.marks < MARKS_MAX;
         self.marks += usize::from(fits);
@@ -453,7 +454,7 @@ impl<'a> Draw<'a> {
 /// Maximum number of runs listed for a VM that restarted within one epoch.
 const RUNS_TOLD_MAX: usize = 4;
 
-/// A fault's name in ids and classes.
+/// The fault's name in HTML ids and CSS classes.
 pub fn key(fault: Fault) -> &'static str {
     match fault {
         Fault::Crash => "crash",
@@ -471,7 +472,7 @@ pub fn key(fault: Fault) -> &'static str {
     }
 }
 
-/// Splits a VM's run into the part while it was granted to the node, and the part after.
+/// Splits the time for which a VM ran into the part while it was placed on the node, and the part after that placement ended.
 fn parts(ran: Span, granted: Option<Span>) -> impl Iterator<Item = (Span, bool)> {
     let end = granted.map_or(ran.to, |granted| granted.to.clamp(ran.from, ran.to));
     let parts = [(Span { from: ran.from, to: end }, false), (Span { from: end, to: ran.to }, true)];

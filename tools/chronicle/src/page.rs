@@ -11,7 +11,7 @@ use crate::{
     story::{self, Kind, Row},
 };
 
-/// Maximum number of marks. A browser draws this many easily, and the page has a few megabytes.
+/// Maximum number of elements (marks) in the chart. A browser draws this many easily, and the page stays at a few megabytes.
 pub const MARKS_MAX: usize = 20_000;
 
 const STYLE: &str = include_str!("page.css");
@@ -86,7 +86,7 @@ fn head(record: &Record) -> Markup {
     }
 }
 
-/// Facts longer than this get their own line.
+/// A detail of the run, such as its options, gets its own line if it is longer than this.
 const FACT_MAX: usize = 44;
 
 fn broken(record: &Record, why: &str) -> Markup {
@@ -143,7 +143,7 @@ fn swatch(name: &str) -> Markup {
     }
 }
 
-/// The legend of the other marks: each sample's CSS class, and its description.
+/// The legend of the chart elements other than faults: each sample's CSS class, and its description.
 const MARKS: [(&str, &str); 8] = [
     ("leads", "leads, with its term"),
     ("asks", "asks for votes"),

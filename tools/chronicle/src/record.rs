@@ -12,9 +12,9 @@ pub struct Record {
     pub facts: Vec<(String, String)>,
     /// The commands that reproduce the run.
     pub again: Vec<String>,
-    /// Node names, in lane order. Other fields refer to nodes by their index here.
+    /// Node names, in display order. Other fields refer to nodes by their index here.
     pub nodes: Vec<String>,
-    /// Ids that a verdict may mention, and the names that people know them by.
+    /// Maps the ids that may appear in a violation's message to human-readable names.
     pub names: Vec<(String, String)>,
     /// The events, in any order; [`Record::finish`] sorts them.
     pub events: Vec<Event>,
@@ -98,7 +98,7 @@ pub enum What {
     },
 }
 
-/// One request of a client, until its answer, or until it gave up on that node.
+/// A client's request to one node, which ends with the response or when the client gives up on that node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     pub client: String,

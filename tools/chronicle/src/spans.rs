@@ -27,7 +27,7 @@ pub struct RoleSpan {
     pub span: Span,
 }
 
-/// A VM on a node under one epoch: granted, running, or both.
+/// A VM's stay on a node under one epoch: when it was placed there, and when it really ran.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenancy {
     pub node: usize,
@@ -39,7 +39,7 @@ pub struct Tenancy {
 }
 
 impl Tenancy {
-    /// The span from the tenancy's first known moment to its last.
+    /// The span from the first to the last moment at which the VM was placed or running on the node.
     pub fn whole(&self) -> Span {
         let spans = || self.granted.iter().chain(&self.ran);
         let from = spans().map(|span| span.from).min().unwrap_or(0);

@@ -6,11 +6,12 @@ use crate::record::{Event, Fault, Micros, Outcome, Record, Role, What, seconds};
 
 /// Maximum number of lines. The excess is cut from the middle, because the start and the end matter most.
 pub const ROWS_MAX: usize = 3_000;
-/// Minimum length of a quiet period. Activity in a shorter one is counted with the next.
+/// Minimum time without a report line for which a summary line is printed. Activity in a shorter gap is added
+/// to the next summary.
 const QUIET_MIN: Micros = 1_500_000;
 /// VMs that leave one node within this time are reported as one event.
 const MOVE_TOGETHER: Micros = 200_000;
-/// Number of events shown as leading to a violation, for VMs and for nodes each.
+/// Maximum number of events listed as leading to a violation. The limit applies separately to VM events and node events.
 const BLAMED_MAX: usize = 12;
 
 /// One line of the report.

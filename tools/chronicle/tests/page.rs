@@ -131,7 +131,7 @@ fn a_browser_shows_every_part_of_the_run() {
 fn the_script_of_the_page_runs_and_no_other() {
     let record = example::run();
     let (_dir, path) = written(&record);
-    // A second script, as a flaw in escaping would let in, is refused by the policy.
+    // Inject a second script, as an escaping bug would. The content security policy must block it.
     let page = std::fs::read_to_string(&path).expect("it was written");
     let forged = page.replace("</body>", "<script>document.title = 'taken'</script></body>");
     std::fs::write(&path, forged).expect("it can be written");

@@ -13,7 +13,7 @@ fuzz_target!(|bytes: &[u8]| {
     };
     let _ = compose::read(&file, "app", &Default::default());
 
-    // The prefix leads the fuzzer to the keys of a service.
+    // Prefix the input with a valid start of a Compose file, so that the fuzzer reaches the parser of a service's keys.
     let mut file = tempfile::tempfile().expect("a temporary file is created");
     file.write_all(&[&b"services:\n a:\n  image: postgres:15\n  "[..], bytes].concat())
         .expect("the input is written");

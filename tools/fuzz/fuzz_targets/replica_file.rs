@@ -14,7 +14,8 @@ use self::disk::{SECTOR, SimDisk};
 
 const BLOCKS: u64 = 8;
 
-/// Each four bytes select a sector that is in use, a place in it, and the bits to flip there.
+/// Corrupts a replica's file and reads it back. Every four input bytes select a used sector, an offset in it,
+/// and the bits to flip.
 async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
     let disk = SimDisk::new(1);
     let header = Header { region_bytes: 4 * BLOCK_BYTES, ..Header::new(BLOCKS * BLOCK_BYTES, 0, None) };
@@ -39,7 +40,8 @@ async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
     for block in 0..BLOCKS {
         let range = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
         let Ok(data) = store.read(range.start, BLOCK_BYTES as usize).await else { continue };
-        // Checksums that are rebuilt from damaged data leave their blocks unverified.
+        // Allow wrong data only in blocks that the store reports as unverified, because their checksums were
+        // rebuilt after metadata damage.
         let is_excused = !is_metadata_intact && store.has_unverified(range).await?;
         assert!(is_excused || data.iter().all(|byte| *byte == block as u8 + 1), "block {block} has other bytes");
     }

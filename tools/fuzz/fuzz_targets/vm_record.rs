@@ -1,4 +1,4 @@
-//! Fuzzes the record in a VM's definition, as read back from the hypervisor.
+//! Fuzzes the platform's metadata record in a VM's definition, as read back from the hypervisor.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,6 +1,6 @@
 //! The harness for real cities: `scpd` on each server, controlled with `scpctl` as by an operator.
 //!
-//! The acceptance scenarios, chaos and the tables share it. It links no product crate, so it also runs released binaries.
+//! The acceptance scenarios, chaos and the CLI tests share it. It links no product crate, so it also runs released binaries.
 
 use std::{
     collections::BTreeMap,
@@ -22,11 +22,11 @@ use crate::{
 /// Generous timeout for waits that take seconds on an idle machine.
 pub const SOON: Duration = Duration::from_secs(90);
 
-/// Where `scpd` listens for root on each server, as it does by default.
+/// The default path of the Unix socket on which `scpd` serves the root user.
 pub const SOCKET: &str = "/run/scp/scpd.sock";
 pub const DATA_DIR: &str = "/var/lib/scp";
 
-/// File in a run's directory that names the seeded bug of its programs.
+/// File in a run's directory that names the seeded (deliberate) bug to enable in the binaries under test.
 const SEEDED_BUG: &str = "seeded-bug";
 
 /// File on a server's disks with further flags for its `scpd`, like `SCPD_FLAGS` in `/etc/default/scpd`.
@@ -86,7 +86,8 @@ impl City {
         Ok(Self { servers: Servers::open(self.servers.run.clone())?, pids: BTreeMap::new() })
     }
 
-    /// A copy of this program for the servers: the next build replaces the original.
+    /// Copies the running `xtask` binary for use on the servers, because the next build replaces the
+    /// original. Returns the copy's path.
     pub fn xtask(&self) -> Result<String> {
         let program = self.bin().join("xtask");
         if !program.exists() {
@@ -95,7 +96,8 @@ impl City {
         Ok(program.to_string_lossy().into_owned())
     }
 
-    /// Gives each server its own disk, before its first start. This program must be `xtask`, which serves the drives.
+    /// Gives each server its own emulated disk, before its first start. The running binary must be `xtask`,
+    /// which provides the FUSE process behind each disk.
     pub fn add_own_disks(&self) -> Result<()> {
         let xtask = self.xtask()?;
         self.servers.servers.iter().try_for_each(|server| server.add_own_disk(&[&xtask, "drive"]))
@@ -120,7 +122,7 @@ impl City {
         self.servers.run.dir.join("share")
     }
 
-    /// Writes a file into the [share](Self::share).
+    /// Writes a file into the servers' [shared directory](Self::share).
     pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> Result<()> {
         fs::write(self.share().join(name), contents).with_context(|| format!("{name} cannot be written"))
     }
@@ -138,7 +140,7 @@ impl City {
         command.arg("-C").arg(self.share()).args(words);
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/sbin:/usr/bin:/sbin:/bin".into());
         command.env("PATH", format!("{}:{path}", self.bin().display()));
-        // Each server's root has contexts of its own.
+        // Give each server's root user a separate `scpctl` configuration.
         command.env("SCP_CONFIG", server.disks().join("scpctl.toml"));
         if let Ok(bug) = fs::read_to_string(self.servers.run.dir.join(SEEDED_BUG)) {
             command.env("SCPD_SEEDED_BUG", bug);
@@ -172,12 +174,13 @@ impl City {
         })
     }
 
-    /// Starts a command as the server's `scpd`, and waits for nothing.
+    /// Starts a command as the server's `scpd`, without waiting for it to be ready.
     pub fn spawn(&mut self, name: &str, scpd: &mut Command) -> Result<()> {
         self.spawn_node(name, name, scpd)
     }
 
-    /// Starts one of several nodes on a server. They share its log, and [`Self::signal`] knows each by the name `node`.
+    /// Starts one of several `scpd` nodes on a server. All write to the server's log file. Pass the name
+    /// `node` to [`Self::signal`] to signal this process.
     pub fn spawn_node(&mut self, server: &str, node: &str, scpd: &mut Command) -> Result<()> {
         let pid = self.servers.get(server)?.spawn("scpd", scpd.env("NO_COLOR", "1"))?;
         self.pids.insert(node.into(), pid);
@@ -215,7 +218,7 @@ impl City {
         kill_process(pid, signal).with_context(|| format!("scpd on {name} cannot be signalled"))
     }
 
-    /// Waits until the server's `scpd` has ended, and holds no file any more: the next one needs its lock.
+    /// Waits until the server's `scpd` has exited and closed its files, so that the next `scpd` can take the lock.
     pub fn wait_for_end(&self, name: &str) -> Result<()> {
         let ended = wait_for(SOON, || self.pids.get(name).is_none_or(|pid| has_ended(*pid)));
         ended.with_context(|| format!("scpd on {name} does not end"))
@@ -272,7 +275,7 @@ impl City {
         self.ask_until("n1", &["status"], is_ready).context("the city does not become ready")
     }
 
-    /// Waits until `witness` reports a node in that phase.
+    /// Waits until `scpctl` on the server `witness` shows `node` in the given phase.
     pub fn wait_for_node(&self, witness: &str, node: &str, phase: &str) -> Result<()> {
         let shown = self.ask_until(witness, &["node", "show", node], |it| it["phase"] == phase);
         shown.map(drop).with_context(|| format!("{node} is not {phase}"))
@@ -292,7 +295,7 @@ impl City {
         fs::read_to_string(self.servers.run.dir.join(name).join("scpd.log")).unwrap_or_default()
     }
 
-    /// The last lines of a server's `scpd.log`, without those of polling clients.
+    /// The last lines of a server's `scpd.log`, omitting lines caused by clients' polling.
     pub fn log_end(&self, name: &str) -> String {
         let text = self.log(name);
         let lines: Vec<_> = text.lines().filter(|line| !line.contains("method=GET")).collect();

@@ -15,11 +15,11 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// libvirt's cache of QEMU's capabilities, on a server's disks.
 const CAPABILITIES: &str = "var/cache/libvirt/qemu/capabilities";
-/// New servers start with the cache of an earlier one, which libvirt validates. Probing takes 8 s where `/dev/kvm` exists and
-/// does not work.
+/// Where the host saves libvirt's cache of QEMU's capabilities, so that new servers need not probe QEMU
+/// again. libvirt validates the cache. Probing takes 8 s where `/dev/kvm` exists but does not work.
 const SAVED_CAPABILITIES: &str = "/var/cache/scp-servers/qemu-capabilities";
 
-/// Saves a server's capabilities cache. A failure only costs a later server its own probe.
+/// Saves a server's cache of QEMU's capabilities. A failure is harmless: a later server then probes QEMU itself.
 pub(crate) fn save_capabilities(disks: &Path) {
     let _ = copy_capabilities(&disks.join(CAPABILITIES), Path::new(SAVED_CAPABILITIES));
 }
@@ -36,8 +36,8 @@ fn copy_capabilities(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the server an `/etc/libvirt` of its own. It begins empty: the daemons' built-in defaults hold,
-/// no network is started by itself, and no domain of the machine is seen.
+/// Gives the server its own, initially empty `/etc/libvirt`. The daemons thus use their built-in defaults,
+/// autostart no network, and see none of the host's VMs.
 pub(crate) fn configure(disks: &Path) -> Result<()> {
     if !disks.join(CAPABILITIES).exists() {
         // Ignore a failure: no saved cache exists before the first run has ended.

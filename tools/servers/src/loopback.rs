@@ -109,7 +109,7 @@ impl LoopbackNode {
         Ok(Self { process, socket, data_dir, command })
     }
 
-    /// Starts the node again after its process has ended, and waits for nothing.
+    /// Restarts the node after its process has exited, without waiting for it to be ready.
     pub fn restart(&mut self) -> Result<()> {
         // Remove a killed process's socket, which would be mistaken for the new one's.
         let _ = fs::remove_file(&self.socket);

@@ -78,7 +78,8 @@ fn answer_requests(mut client: &TcpStream, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The stale mirror serves the suite `X-updates` as `X-security`. apt accepts its signature.
+/// Maps a request's path to the upstream mirror. To withhold security updates, `/stale` serves the suite
+/// `X-updates` in place of `X-security`; apt accepts its signature.
 fn upstream_path(path: &str) -> String {
     match path.strip_prefix(STALE_SECURITY).filter(|rest| rest.starts_with("dists/")) {
         Some(rest) => format!("{STALE_SECURITY}{}", rest.replacen("-security/", "-updates/", 1)),
@@ -95,7 +96,7 @@ fn archive_url(label: &str) -> Option<&'static str> {
     TARGETS.lines().find_map(|line| line.strip_prefix(label)?.strip_prefix('|'))
 }
 
-/// Downloads a file. Packages never change, so they are cached for the next root or server.
+/// Downloads a file. Packages never change, so they are cached for other servers and root file systems.
 fn download(url: &str, dir: &Path) -> Option<File> {
     static DOWNLOADS: AtomicU64 = AtomicU64::new(0);
     let kept = url.rsplit('/').next().filter(|name| name.ends_with(".deb")).map(|name| dir.join(name));

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-/// Root's access to one server.
+/// Runs `scpctl` as the root user on one server.
 pub trait Operator {
     /// Runs `scpctl`, checks that it succeeds, and returns its output.
     fn scpctl(&mut self, words: &[&str]) -> Result<String>;

@@ -16,7 +16,7 @@ pub enum Part {
     Proxy,
     Engine,
     Dnsmasq,
-    /// The first process of a sandbox: all others in it end with it.
+    /// A sandbox's init process. Killing it ends all processes in the sandbox.
     Sandbox,
 }
 
@@ -50,7 +50,7 @@ impl Part {
     }
 }
 
-/// Whether a head has moved its local replica into its process.
+/// Whether a volume's head serves its local replica in-process, which shows in its having the replica's file open.
 fn has_replica(pid: u32) -> bool {
     let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.ends_with("disk.raw")))

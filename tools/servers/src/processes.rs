@@ -31,7 +31,7 @@ impl VmProcess {
             .is_ok_and(|line| line.contains("\0-incoming\0"))
     }
 
-    /// Whether its server's libvirt has the guest running, and not paused.
+    /// Whether libvirt on this process's server reports the guest as running rather than paused.
     pub fn runs_guest(&self) -> bool {
         let status =
             fs::read_to_string(format!("/proc/{}/root/run/libvirt/qemu/scp-{}.xml", self.pid, self.uuid));
@@ -77,10 +77,11 @@ pub(crate) struct Inside {
     anchor: Option<u32>,
 }
 
-/// The tmpfs on a server's `/run`. A sandbox's root is on it, so it identifies a sandbox that `scpd` has not recorded yet.
+/// The tmpfs on a server's `/run`. Every sandbox's root directory is on this tmpfs, which identifies the
+/// server even of a sandbox that `scpd` has not recorded yet.
 #[derive(Debug)]
 struct RunMount {
-    /// `MAJOR:MINOR`, which no other file system gets while the directory is open.
+    /// The tmpfs's device number, as `MAJOR:MINOR`. It cannot be reused while the directory is held open.
     device: String,
     _dir: File,
 }
@@ -99,7 +100,7 @@ impl RunMount {
     }
 }
 
-/// Where `scpd` notes the first process of each sandbox.
+/// The directory in which `scpd` records each sandbox's init process.
 const SANDBOXES: &str = "run/scp/databases/sandboxes";
 
 /// Script that aborts FUSE connections by forced unmounts. It runs in a server's mount namespace, which has its own `/run`.
@@ -139,7 +140,7 @@ impl Inside {
             let file = File::open(format!("/proc/{pid}/ns/mnt")).ok()?;
             Some(Held { inode: file.metadata().ok()?.ino(), _file: file })
         });
-        // Never treat the host's mount namespace as a server's, even if the anchor file points to it.
+        // Never treat the host's mount namespace as a server's, even if the process `anchor` is in it.
         let own = mounts_of_pid(std::process::id());
         let mounts = mounts.filter(|mounts| Some(mounts.inode) != own);
         let anchor = anchor.filter(|_| mounts.is_some());
@@ -166,7 +167,7 @@ impl Inside {
         let mut is_derived = |pid: u32| {
             let (run, mounts) = self.run.as_ref().zip(mounts_of_pid(pid))?;
             let is_likely = *has_run.entry(mounts).or_insert_with(|| run.is_mounted_for(pid));
-            // Check again, because another namespace may have reused the inode number.
+            // Verify a cached match, because another mount namespace may have reused the inode number.
             Some(is_likely && run.is_mounted_for(pid))
         };
         Ok(pids()?.into_iter().filter(|pid| self.has(*pid) || is_derived(*pid) == Some(true)).collect())
@@ -229,7 +230,8 @@ pub fn vm_processes() -> Result<Vec<VmProcess>> {
 }
 
 fn vm_process(pid: u32) -> Option<VmProcess> {
-    // Watchers scan all processes 20 times a second, and the link is cheaper to read than the command line.
+    // Filter by the `exe` link first, which is cheaper to read than the command line. Watchers scan all
+    // processes 20 times a second.
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     if !program.file_name()?.to_str()?.starts_with("qemu-system-") {
         return None;

@@ -23,15 +23,15 @@ pub const AREA: (u64, u64) = (1_000_000 * 512, 100_000 * 512);
 /// seconds. Beside a second city and a browser on two cores, a boot takes about 90 s.
 const NEXT_WITHIN: Duration = Duration::from_secs(240);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Length of a run's signature. A shorter one comes from a truncated line.
+/// Length of the signature that identifies one boot (run) of the guest. A shorter signature comes from a truncated line.
 const SIGNATURE_BYTES: usize = 8;
 
 /// The records that the guest has reported as durable.
 #[derive(Debug, Clone, Default)]
 pub struct Acknowledged {
-    /// Each record's number and run.
+    /// Each record's number, and the signature of the guest boot that wrote it.
     pub records: BTreeSet<(u64, String)>,
-    /// Each run, with the last number that it found on the disk.
+    /// For each boot (run) of the guest, the last record number that it found on the disk.
     pub runs: BTreeMap<String, u64>,
     /// When each record was seen.
     pub times: Vec<Instant>,
@@ -42,7 +42,7 @@ pub struct Acknowledged {
 pub struct Damage {
     /// Records that were acknowledged and are not there.
     pub lost: u64,
-    /// Records that a run wrote after the next one had begun.
+    /// Records that an old instance of the guest wrote after its successor had started.
     pub late: u64,
 }
 
@@ -93,7 +93,8 @@ impl RecordWatch {
         let inside = format!("/var/lib/scp/compute/vms/{vm}");
         let mut dirs = Vec::new();
         for server in &servers.servers {
-            // A data directory in memory is seen from inside only; one on disk is also there after a power cut.
+            // Prefer the path on the host, which stays valid after a power cut. A data directory in memory is
+            // visible only through the server's mount namespace.
             let outside = server.disks().join(&inside[1..]);
             let is_on_disk = server.disks().join("var/lib/scp/identity").exists();
             dirs.push(if is_on_disk { outside } else { server.path(&inside)? });
@@ -129,7 +130,8 @@ impl RecordWatch {
     }
 }
 
-/// Open logs, each with the line that is not complete yet. By inode too: a restored server has another file at the same path.
+/// The open console logs, each with its incomplete last line. The key includes the inode, because a restored
+/// server has a different file at the same path.
 #[derive(Default)]
 struct Logs(BTreeMap<(PathBuf, u64), (BufReader<fs::File>, Vec<u8>)>);
 

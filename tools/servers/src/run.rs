@@ -27,7 +27,7 @@ pub fn runs_dir() -> PathBuf {
     PathBuf::from("/var/tmp/scp-servers")
 }
 
-/// How many runs one owner may have at once: tests build a handful.
+/// Maximum number of concurrent runs (sets of servers) per process. Tests create only a few.
 const RUNS_MAX: u32 = 1000;
 
 /// One set of servers.
@@ -102,7 +102,7 @@ impl Reaper {
         Ok(Self { child, pipe })
     }
 
-    /// Ends the reaper without a cleanup, because the owner has done it or keeps the run.
+    /// Stops the reaper process without letting it clean up, because the servers were already removed or should keep running.
     pub(crate) fn dismiss(mut self) -> Result<()> {
         self.pipe.write_all(b"keep\n").context("the shell that cleans up is gone")?;
         self.child.wait().context("the shell that cleans up does not end")?;
@@ -135,7 +135,7 @@ impl Run {
         format!("scp-{}-{name}", self.id)
     }
 
-    /// Marks the run as outliving its owner.
+    /// Marks the run as kept, so that its servers outlive the process that created them.
     pub(crate) fn mark_kept(&self) -> Result<()> {
         write(&self.dir.join("kept"), "")
     }
@@ -161,7 +161,7 @@ impl Run {
         Ok(runs)
     }
 
-    /// Ends every run whose owner is gone and that was not to be kept.
+    /// Cleans up every run whose creating process has exited, unless the run is marked as kept.
     pub(crate) fn sweep() -> Result<()> {
         for run in Self::all()? {
             if !run.is_owned() && !run.is_kept() {

@@ -64,12 +64,13 @@ ip rule add priority 32766 lookup main
 ip rule add priority 32767 lookup default
 "#;
 
-/// Script that deletes tunnels. Unclosed connections keep a namespace for minutes, and its tunnels would block their ids.
+/// Script that deletes the tunnels in a network namespace. Unclosed connections can keep the namespace alive
+/// for minutes, during which its tunnel ids could not be reused.
 const FORGET_TUNNELS: &str = r#"
 for link in $(ip -o link show type vxlan | cut -d' ' -f2 | cut -d: -f1 | cut -d@ -f1); do ip link delete "$link"; done
 "#;
 
-/// A server of a run.
+/// One emulated server.
 #[derive(Debug)]
 pub struct Server {
     pub name: String,
@@ -177,7 +178,8 @@ impl Server {
 
     /// Pid of the process that holds the namespaces; `None` if the server is off.
     fn anchor(&self) -> Option<u32> {
-        // A killed anchor stays a zombie, without namespaces, if another `Server` of this process started it.
+        // Also require a mount namespace. If another `Server` handle in this process started the anchor
+        // process, it remains a zombie after being killed.
         run::read_process(&self.disks.join("anchor"))
             .filter(|pid| fs::read_link(format!("/proc/{pid}/ns/mnt")).is_ok())
     }
@@ -226,7 +228,7 @@ impl Server {
         self.inside().signal(Signal::STOP)
     }
 
-    /// Simulates a power cut: kills every process of the server, and silences its kernel. Returns the number killed.
+    /// Simulates a power cut: disconnects the server's network link, and kills all its processes. Returns the number killed.
     pub fn kill_everything(&mut self) -> Result<usize> {
         self.set_cable(false)?;
         let (inside, nested) = (self.inside(), self.nested_networks());
@@ -246,7 +248,7 @@ impl Server {
         run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET]))?;
         for namespace in nested {
             let network = format!("--net=/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
-            // Ignore a failure: the name may not be bound to a namespace yet.
+            // Ignore a failure: the file in `/run/netns` may not have had a namespace mounted on it yet.
             let _ = run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET_TUNNELS]));
         }
         Ok(killed)

@@ -34,7 +34,7 @@ impl Default for Options {
 pub struct Servers {
     pub run: Run,
     pub servers: Vec<Server>,
-    /// None for a kept run that was opened again: it has no owner.
+    /// The process that cleans up if this one dies. `None` for servers that were left running and reopened, which have no owner.
     reaper: Option<Reaper>,
 }
 
@@ -65,7 +65,7 @@ impl Servers {
         Ok(built)
     }
 
-    /// Reopens a run that was kept.
+    /// Reopens a set of servers that was left running.
     pub fn open(run: Run) -> Result<Self> {
         Ok(Self { servers: read_table(&run)?, run, reaper: None })
     }
@@ -116,7 +116,8 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // Without a reaper, the servers were kept, have already ended, or are not owned by this handle.
+        // Clean up only if there is a reaper process. Otherwise the servers should keep running, have already
+        // ended, or are not owned by this handle.
         if self.reaper.is_some()
             && let Err(error) = self.take_down()
         {

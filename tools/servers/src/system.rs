@@ -12,10 +12,11 @@ use anyhow::{Context, Result};
 
 use crate::{Server, run, runs_dir};
 
-/// Environment variable that names the system for all servers that a process builds.
+/// Environment variable with the directory of the Debian system for all servers that this process builds.
 pub const VARIABLE: &str = "SCP_SERVER_SYSTEM";
 
-/// The start of the anchor's script. It uses `pivot_root`, because the kernel refuses user namespaces below a `chroot`.
+/// The first part of the script that sets up a server's mount namespace: it switches to the server's own root
+/// file system. It uses `pivot_root`, because the kernel refuses user namespaces inside a `chroot`.
 pub(crate) const ENTER: &str = r#"
 set -eu
 own=$1/system

@@ -98,7 +98,7 @@ fn a_power_cut_reaches_a_sandbox_that_is_still_starting() {
     assert!(servers.get("n2").expect("was built").is_on());
 }
 
-/// Helper that acts as the drive of the next test. It runs only as that test's child process.
+/// Not a real test: the next test runs it as a child process, to serve its emulated disk.
 #[test]
 fn a_drive_that_serves_an_image() {
     if std::env::var_os("SCP_SERVERS_DRIVE").is_some() {
@@ -164,7 +164,7 @@ fn servers_reach_each_other_until_the_cable_is_pulled() {
     assert!(wait_until(SOON, || reaches(n1).then_some(())).is_some(), "n2 is reached again");
 }
 
-/// Helper that acts as the run's owner in the next test. It runs only as that test's child process.
+/// Not a real test: the next test runs it as a child process, which builds servers and is then killed.
 #[test]
 fn an_owner_that_waits_to_be_killed() {
     if std::env::var_os("SCP_SERVERS_OWNER").is_none() {

@@ -5,7 +5,7 @@ use scp_acceptance::args::{Demo, Disk, Power};
 
 use crate::test;
 
-/// Default fuzzing time: long enough for libFuzzer to get beyond the seeds, short enough for every test run.
+/// Default fuzzing time: long enough for libFuzzer to get beyond its initial corpus, short enough for every test run.
 const FUZZ_SECONDS: u64 = 20;
 
 /// What a contributor and CI run.

@@ -11,9 +11,8 @@ use scp_acceptance::{
 };
 use serde_json::{Value, json};
 
-/// Runs every bench target of the workspace, or the one of that name, one after the other so that none
-/// disturbs another. Each prints its measures as JSON objects, one a line, `{"name": …, "value": …, "unit": …}`, and is free to
-/// print anything else.
+/// Runs the named benchmark, or all of them in sequence so that none disturbs another. Each prints one JSON
+/// line per measurement, `{"name": …, "value": …, "unit": …}`, and may print other lines too.
 pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
     packages::install(&[Step::Build])?;
     let mut benches = benches(&cargo::metadata()?);
@@ -67,7 +66,8 @@ fn beside(bench: &str) -> &'static [Step] {
     }
 }
 
-/// Collects the ratios against other software, by name. Of several regimes, only `disk` counts.
+/// Collects the measurements that are ratios to other software, by name. If one was taken on several kinds of
+/// storage (`regime`), only `disk` is used.
 fn ratios(measures: &[Value]) -> Value {
     let beside = measures.iter().filter(|measure| {
         measure["unit"].as_str().is_some_and(|unit| unit.starts_with("times "))

@@ -33,8 +33,9 @@ const SIMULATED: [&str; 13] = [
     "slow-disk",
 ];
 
-/// These run only in the nightly run. They mostly wait for timeouts. The tables and the demos fail both engines over too, and
-/// recover a city from one server; the simulator restarts `scpd` under VMs; and the tests of `raft/` fill the log's disk.
+/// Scenarios that run only nightly, because they mostly wait for timeouts. Other tests cover similar faults:
+/// the CLI test tables and the demos fail over both database engines and recover a city from one server, the
+/// simulator restarts `scpd` while VMs run, and the tests of `raft/` fill the log's disk.
 const SLOW: [&str; 8] = [
     "volume-hang",
     "database",

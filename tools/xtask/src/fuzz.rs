@@ -24,8 +24,8 @@ const RUSTFLAGS: &str = "-Cpasses=sancov-module \
 /// The target triple. It is passed explicitly, so that the flags apply to our crates and not to build scripts.
 const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
-/// Runs each target for that long; corpora are kept beside other build products and grow from run to
-/// run. An input that crashes a target is kept in `fuzz/artifacts/TARGET/` and named.
+/// Runs each fuzz target for `seconds`. The corpora are stored with the build output, and grow from run to
+/// run. An input that crashes a target is saved in `fuzz/artifacts/TARGET/`, and reported.
 pub fn fuzz(seconds: u64) -> Result<()> {
     packages::install(&[Step::Build, Step::Fuzz])?;
     let dir = cargo::target_dir()?.join("fuzz");

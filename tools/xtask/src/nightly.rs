@@ -13,7 +13,7 @@ use crate::{args::Chaos, chaos, test};
 
 /// Directory of the nightly scenarios.
 const SCENARIOS: &str = "chaos/nightly";
-/// Name of the scenario that is a table in `cli/tests/inputs`.
+/// Name of the one scenario that is a table-driven test in `cli/tests/inputs`, rather than a chaos scenario.
 const LARGE: &str = "large";
 
 /// Runs the named steps and scenarios. Without names, runs all nightly steps and then all scenarios.

@@ -107,8 +107,8 @@ fn of_commit(format: &str, further: &[&str]) -> Result<String> {
     Ok(output(log.arg(of))?.trim().to_owned())
 }
 
-/// The packages for emulated servers. They have the release build unless `SCP_BINARIES` names another: under emulation,
-/// programs without optimisation miss their own time limits.
+/// Builds the packages for emulated servers. They contain release binaries unless `SCP_BINARIES` names
+/// others, because unoptimised binaries hit their own timeouts under emulation.
 pub fn for_emulation() -> Result<[PathBuf; 2]> {
     build(std::env::var_os("SCP_BINARIES").is_some())
 }

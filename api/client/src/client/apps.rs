@@ -92,8 +92,8 @@ impl Client {
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"])).await
     }
 
-    /// The city's CA, restricted to the applications' domain, these additional domains, and the city's
-    /// servers.
+    /// Returns a certificate of the city's CA for browsers. It can vouch only for the applications' domain,
+    /// the additional `domains`, and the city's servers.
     pub async fn browser_authority(&self, domains: &[String]) -> Result<Bytes> {
         let query = crate::v1::AuthorityQuery { browsers: true, domains: domains.join(",") };
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"]).query(&query)).await

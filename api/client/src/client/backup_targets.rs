@@ -50,12 +50,13 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", TARGETS, target, "undelete"])).await
     }
 
-    /// Starts the recovery, or returns the running one.
+    /// Starts the operation that restores all lost objects from backups, or returns that operation if it is already running.
     pub async fn start_recovery(&self, start: &RecoveryStart) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "recovery"]).body(start)).await
     }
 
-    /// Reports that the answering server has added its disks.
+    /// Reports that the server which receives this request has added its disks. In a rebuilt city, the
+    /// recovery starts once enough servers have reported that.
     pub async fn report_ready(&self) -> Result<RecoveryReadiness> {
         self.json(Call::new(Method::POST, &["v1", "recovery", "ready"])).await
     }

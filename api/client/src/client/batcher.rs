@@ -71,7 +71,7 @@ impl Batcher {
         self.gathering.lock().expect("no one panics while holding it")
     }
 
-    /// Queues a change for a batch, and returns whether the caller has to start one.
+    /// Queues a change for batching. Returns true if the caller must start another task that sends batches.
     fn join(&self, waiting: Waiting) -> bool {
         let mut gathering = self.lock();
         gathering.waiting.push(waiting);
@@ -80,8 +80,8 @@ impl Batcher {
         begins
     }
 
-    /// The changes for the next batch: as many as fit. `None` if nothing is queued, which ends one batch
-    /// sender.
+    /// Takes as many queued changes as fit in one batch. Returns `None` if the queue is empty, in which case
+    /// the calling sender task must exit.
     fn next(&self) -> Option<Vec<Waiting>> {
         let mut gathering = self.lock();
         let mut room = BODY_BYTES_MAX;
@@ -127,8 +127,8 @@ impl Client {
     /// Sends batch after batch, until nothing is queued.
     async fn carry(self) {
         loop {
-            // Callers that were answered together send again together. Yield, so that each gets its turn
-            // before the batch leaves.
+            // Yield, so that the callers who were answered by the previous batch can queue their next changes
+            // before this batch is sent.
             tokio::task::yield_now().await;
             let Some(batch) = self.batcher.next() else { return };
             let (changes, callers) = batch.into_iter().map(|it| (it.change, Some(it.answer))).unzip();

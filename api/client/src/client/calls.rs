@@ -20,7 +20,7 @@ use crate::v1::{
     TreatyOffer, TreatyOffered, Vm, VmChange, VmCreate, VmStats, Whoami,
 };
 
-/// The longest time that a node allows for any request.
+/// Timeout for slow audit log requests. It equals a node's own time limit for a request.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches all pages of a list: `collect(ListQuery::default(), |query| client.list_vms(query)).await`.
@@ -44,7 +44,7 @@ fn within(project: Option<&str>) -> OneQuery {
     OneQuery { project: project.map(Into::into), consistency: None }
 }
 
-/// The given id, or a new one. It is generated once per call, so that retries are the same request.
+/// Returns the given object id, or generates one. Generating it once per call makes every retry refer to the same object.
 pub(super) fn made(id: &Option<String>) -> Option<String> {
     Some(id.clone().unwrap_or_else(|| Uuid::now_v7().to_string()))
 }
@@ -109,7 +109,7 @@ impl Client {
         self.get(&["v1", "overcommit"]).await
     }
 
-    /// Sets all three ratios.
+    /// Sets all of the city's overcommit ratios.
     pub async fn set_overcommit(&self, overcommit: &Overcommit) -> Result<Overcommit> {
         self.json(Call::new(Method::PUT, &["v1", "overcommit"]).body(overcommit)).await
     }
@@ -149,7 +149,7 @@ impl Client {
         self.get(&["v1", "backup-schedules", schedule, "backups"]).await
     }
 
-    /// Sends a test warning.
+    /// Sends a test warning to the alert's destination.
     pub async fn test_alert(&self, alert: &str) -> Result<AlertTest> {
         self.act(&["v1", "alerts", alert, "test"], None).await
     }
@@ -283,7 +283,7 @@ impl Client {
         self.json(if project.is_some() { call.query(&within(project)) } else { call }).await
     }
 
-    /// Reports whether a packet would be let through, and why.
+    /// Reports whether the network configuration would allow a packet, and why.
     pub async fn network_trace(&self, query: &NetworkTraceQuery) -> Result<NetworkTrace> {
         self.json(Call::new(Method::GET, &["v1", "network-trace"]).query(query)).await
     }

@@ -114,23 +114,23 @@ impl Client {
         self.socket(&["v1", "vms", vm, "screen"], &pairs(&query)).await
     }
 
-    /// Opens a TCP connection to a port of a VM, past its security groups. Closing the input ends it.
+    /// Opens a TCP connection to a port of a VM, bypassing its security groups. Closing the input ends the connection.
     pub async fn connect(&self, vm: &str, port: u16, project: Option<&str>) -> Result<Console> {
         let query = ConnectQuery { port, project: project.map(Into::into) };
         self.socket(&["v1", "vms", vm, "connect"], &pairs(&query)).await
     }
 
-    /// Opens a connection to a database's primary, in its own protocol. It waits while one is chosen.
+    /// Opens a connection to a database's primary, which carries the engine's wire protocol. Waits if a primary is being elected.
     pub async fn connect_database(&self, database: &str, project: Option<&str>) -> Result<Console> {
         let query = OneQuery { project: project.map(Into::into), consistency: None };
         self.socket(&["v1", "databases", database, "connect"], &pairs(&query)).await
     }
 
-    /// Opens a connection to a database for loading a dump, which is not recorded as an export.
+    /// Opens a connection to a database for loading a dump. Unlike an ordinary connection, it is not audited as a data export.
     pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
         let query = [("import".to_owned(), "true".to_owned())];
         match self.socket(&["v1", "databases", database, "connect"], &query).await {
-            // Release 0.3 does not know the parameter.
+            // A server of release 0.3 rejects the `import` parameter, so fall back to an ordinary connection.
             Err(error) if error.code() == crate::problem::Code::Invalid.text() => {
                 self.connect_database(database, None).await
             }

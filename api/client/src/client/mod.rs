@@ -88,7 +88,7 @@ struct Shared {
     door: Door,
     /// Index of the address that responded last.
     preferred: AtomicUsize,
-    /// Age of the state from which the last response was read.
+    /// Age of the node's copy of the city's state when it served the last response, in milliseconds.
     age_ms: AtomicU64,
 }
 
@@ -183,7 +183,7 @@ impl Client {
         if addresses.is_empty() {
             return Err(ClientError::Config { why: "the address of at least one node is needed".into() });
         }
-        // Consoles speak only HTTP/1.1, and use the unmodified configuration.
+        // Enable HTTP/2 on a copy of the TLS configuration. Console WebSockets need HTTP/1.1, so they use the original.
         let mut both = (*tls).clone();
         both.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = send::builder().tls_backend_preconfigured(both);
@@ -248,7 +248,8 @@ impl Client {
         self
     }
 
-    /// For slow requests: waits beyond a node's own time limit before it tries the next node.
+    /// Raises the timeout of each attempt above a node's own time limit, so that a slow request is not
+    /// retried on the next node too early.
     pub fn with_slow_answers(mut self) -> Self {
         self.attempt_timeout_min = send::SLOW_ATTEMPT_TIMEOUT;
         self

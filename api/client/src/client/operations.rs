@@ -16,7 +16,8 @@ use super::{
 use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
 
 const POLL: Backoff = Backoff::from_millis(50, 500);
-/// Maximum wait for an unavailable city, in multiples of the deadline. By default it outlasts a restart of `scpd`.
+/// Maximum wait for an unavailable city, in multiples of the client's deadline for one call. With the default
+/// deadline, the wait outlasts a restart of `scpd`.
 const UNAVAILABLE_DEADLINES: u32 = 4;
 
 pub(super) type Observer = Arc<dyn Fn(&Operation) + Send + Sync>;
@@ -28,18 +29,19 @@ pub trait Routes: Send + Sync {
 }
 
 impl Client {
-    /// A client without a network. It has no streams, and its deadline and retries are those of `routes`.
+    /// Creates a client that calls `routes` directly instead of using the network. It does not support
+    /// streaming, and leaves deadlines and retries to `routes`.
     pub fn in_process(routes: Arc<dyn Routes>) -> Result<Self> {
         Ok(Self { routes: Some(routes), ..Self::unix("")? })
     }
 
-    /// Fails if the workflow could not start after an upload of that size.
+    /// Checks by a dry run that the requested operation could start once its input of `size_bytes` has been uploaded.
     pub async fn check_operation(&self, request: &impl Serialize, size_bytes: u64) -> Result<()> {
         let query = v1::OperationQuery { dry_run: Some(true), size_bytes: Some(size_bytes), wait_s: None };
         self.bytes(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await.map(drop)
     }
 
-    /// Starts a workflow, and does not wait for it. Each of its steps may wait for at least `wait_s`.
+    /// Starts an operation without waiting for it. Each of its steps gets a timeout of at least `wait_s` seconds.
     pub async fn start_operation(&self, request: &impl Serialize, wait_s: u64) -> Result<Operation> {
         let query =
             v1::OperationQuery { wait_s: Some(wait_s.try_into().unwrap_or(u32::MAX)), ..Default::default() };
@@ -78,7 +80,7 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, &["v1", "files", id])).await.map(drop)
     }
 
-    /// `observer` gets each state of the operations that this client waits for.
+    /// Sets a callback that receives each status update of an operation while this client waits for it.
     pub fn with_observer(mut self, observer: impl Fn(&Operation) + Send + Sync + 'static) -> Self {
         self.observer = Some(Arc::new(observer));
         self
@@ -125,7 +127,8 @@ impl Client {
         }
     }
 
-    /// Sends a request that starts an operation, and returns its result. A node of release 0.3 answers only when it is done.
+    /// Sends a request that starts an operation, waits for the operation, and returns its result. A node of
+    /// release 0.3 does the work within the request, and responds with the result directly.
     pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
         let call = &call;
         self.until_taken(|key, round| async move {
@@ -135,7 +138,7 @@ impl Client {
                 return understood(&body);
             }
             self.wait_for_operation(understood(&body)?).await?;
-            // A repeat of the request returns the result.
+            // Fetch the finished operation's result by repeating the request with the same idempotency key.
             Self { request: Some(key), ..self.clone() }.json(call.clone()).await
         })
         .await

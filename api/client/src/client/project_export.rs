@@ -61,7 +61,7 @@ impl Client {
         self.upload_once(Call::new(Method::PUT, &path), &part, Arc::new(progress)).await
     }
 
-    /// An image's manifest, which lists the digests of its chunks, or one of those chunks.
+    /// Downloads the piece of an image that has this digest: either one chunk, or the manifest that lists the chunks' digests.
     pub async fn image_piece(&self, image: &str, digest: &str) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "images", image, "pieces", digest])).await
     }

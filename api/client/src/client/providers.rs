@@ -1,4 +1,4 @@
-//! Client methods for directories, logins through the console, and logouts.
+//! Client methods for identity providers (user directories), logins through the console, and logouts.
 
 use reqwest::Method;
 

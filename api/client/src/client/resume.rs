@@ -32,11 +32,12 @@ use crate::{problem::Code, v1};
 
 /// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
-/// Number of consecutive unanswered probes without progress after which a node counts as hung. Uploads have no deadline.
+/// A node counts as hung after this many consecutive unanswered probes during which the upload made no
+/// progress. This detection is needed because uploads have no deadline.
 const SILENT_PROBES_MAX: u32 = 6;
 /// The time between probes, and the time to answer one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum wait while no node is reachable, in multiples of the deadline: five minutes by default.
+/// Maximum wait while no node is reachable, in multiples of the client's deadline for one call: five minutes by default.
 const OFFLINE_DEADLINES: u32 = 10;
 /// An upload is given up after this many resumptions in a row that delivered nothing.
 const FRUITLESS_MAX: u32 = 5;
@@ -98,14 +99,15 @@ fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
         let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
         progress(sent, total);
-        // Check for changed files before the last bytes, without which the node accepts nothing.
+        // Before sending the last chunk, check that no file has changed. An error here leaves the upload
+        // incomplete, so the node rejects it.
         let checked = if sent < total { Ok(()) } else { all.iter().try_for_each(Piece::check) };
         std::future::ready(checked.map(|()| chunk))
     }))
 }
 
 impl Client {
-    /// Sends a call with these parts as its body, to one node after another until one has taken it.
+    /// Uploads the file parts as the call's body, trying one node after another until one accepts the upload.
     pub(super) async fn upload<T: DeserializeOwned>(
         &self,
         call: Call<'_>,
@@ -122,7 +124,7 @@ impl Client {
         .await
     }
 
-    /// Like `upload`, but tries only one node, because the first node's work could overlap that of the next.
+    /// Like `upload`, but does not retry on another node, because the first node could still be processing the upload.
     pub(super) async fn upload_once(
         &self,
         call: Call<'_>,
@@ -176,8 +178,8 @@ impl Client {
         }
     }
 
-    /// Waits until the node responds again. Returns `None` if it has lost the upload, or another node has to
-    /// take over.
+    /// Waits until the node responds again, and returns how many bytes of the upload it has received. Returns
+    /// `None` if the node has lost the upload, or another node has to take over.
     async fn received_bytes(&self, address: &str, id: &str) -> Option<u64> {
         let Door::Https { addresses, .. } = &self.shared.door else { return None };
         let (url, mut pauses) = (self.url(address, &["v1", "uploads", id]).ok()?, Pauses::default());
@@ -198,7 +200,8 @@ impl Client {
         None
     }
 
-    /// Sends a request that has no deadline, and reads its successful answer. `sent` shows whether its body advances.
+    /// Sends a request without a deadline, and reads its successful response. `sent` counts the body's bytes,
+    /// which tells a slow upload from a hung node.
     pub(super) async fn transfer(
         &self,
         request: RequestBuilder,
@@ -220,7 +223,8 @@ impl Client {
         }
     }
 
-    /// Returns when the node hangs. A node that checks or converts an upload still answers other requests.
+    /// Completes when the node is found to be hung. A node that is only busy checking or converting the
+    /// upload still answers probes, and does not count as hung.
     async fn until_hung(&self, address: &str, sent: &AtomicU64) {
         let mut silent = 0;
         while silent < SILENT_PROBES_MAX {

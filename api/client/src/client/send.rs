@@ -234,7 +234,7 @@ impl Client {
         }
     }
 
-    /// Records the age of the state from which the response was read.
+    /// Records how stale the node's state was when it served the response.
     fn note_age(&self, response: &Response) {
         let age = response.headers().get(v1::AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok());
         if let Some(age_ms) = age {
@@ -304,7 +304,7 @@ impl Client {
         }
     }
 
-    /// The address to try in that round.
+    /// Returns the address for attempt number `round`. Attempts cycle through the addresses, starting with the preferred one.
     pub(super) fn address(&self, round: usize) -> String {
         match &self.shared.door {
             Door::Https { addresses, .. } => {
@@ -315,7 +315,7 @@ impl Client {
         }
     }
 
-    /// Makes the address of that round, which has responded, the first to try from now on.
+    /// Makes the address that responded to attempt number `round` the first one that later calls try.
     pub(super) fn prefer(&self, round: usize) {
         if round > 0 {
             self.shared.preferred.fetch_add(round % self.address_count(), Ordering::Relaxed);
@@ -345,7 +345,7 @@ impl Failures {
     }
 }
 
-/// Whether another node, or the same one later, may succeed.
+/// Whether a request that failed with this status may succeed on another node, or on the same node later.
 pub(super) fn worth_repeating(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
 }

@@ -12,7 +12,8 @@ impl Client {
         self.get(&["v1", "settings"]).await
     }
 
-    /// Applies the settings in which a new city differs from an upgraded one. The error is a sentence for the founder.
+    /// Restricts who may add host names, which is the default for a new city but not for an upgraded one. The
+    /// error is a warning to show to the user who creates the city.
     pub async fn secure_new_city(&self) -> std::result::Result<(), String> {
         let change = SettingsChange { restricts_hosts: Some(true), ..SettingsChange::default() };
         self.change_settings(&change).await.map(drop).map_err(|error| {

@@ -13,8 +13,8 @@ impl Client {
         self.list(&["v1", "api-tokens"], &query).await
     }
 
-    /// The token is returned once and stored nowhere. If that response is lost, the token is revoked and
-    /// another is created in its place.
+    /// Creates an API token. Its secret is returned only once and is not stored, so if the response is lost,
+    /// this method revokes the token and creates another.
     pub async fn create_api_token(&self, request: &ApiTokenCreate) -> Result<ApiTokenCreated> {
         let request = ApiTokenCreate { id: made(&request.id), ..request.clone() };
         match self.create(&["v1", "api-tokens"], &request).await {
@@ -38,8 +38,8 @@ impl Client {
         self.list(&["v1", "join-tokens"], &query).await
     }
 
-    /// The token's secret is returned once and stored nowhere. If that response is lost, the token is revoked
-    /// and another is created in its place.
+    /// Creates a join token. Its secret is returned only once and is not stored, so if the response is lost,
+    /// this method revokes the token and creates another.
     pub async fn create_join_token(&self, request: &JoinTokenCreate) -> Result<JoinTokenCreated> {
         let request = JoinTokenCreate { id: made(&request.id), ..request.clone() };
         match self.create(&["v1", "join-tokens"], &request).await {

@@ -10,7 +10,7 @@ use crate::v1::{
 };
 
 impl Client {
-    /// Creates an object, which the query can protect in the same commit.
+    /// Creates an object. `query` can enable its deletion protection in the same commit.
     pub async fn create_with<T: DeserializeOwned>(
         &self,
         collection: &str,
@@ -43,7 +43,8 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, &["v1", "trash", entry]).query(query)).await.map(drop)
     }
 
-    /// Deletes without the trash. Servers of release 0.2 refuse it; their deletions are final anyway.
+    /// Deletes an object permanently, bypassing the trash. Servers of release 0.2 refuse this request, but
+    /// their ordinary deletion is already permanent.
     pub async fn delete_for_good(&self, collection: &str, id: &str) -> Result<()> {
         let query = DeleteQuery { purge: Some(true), ..DeleteQuery::default() };
         self.bytes(Call::new(Method::DELETE, &["v1", collection, id]).query(&query)).await.map(drop)

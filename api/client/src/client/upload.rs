@@ -71,7 +71,7 @@ impl Client {
         .await
     }
 
-    /// The progress of an upload's conversion, as known to the node that is tried first.
+    /// Returns the progress of an uploaded image's format conversion, as reported by the node that this client tries first.
     pub async fn image_conversion(&self, id: ImageId, project: Option<&str>) -> Result<v1::ImageConversion> {
         self.get_within(&["v1", "images", &id.to_string(), "conversion"], project).await
     }
@@ -108,7 +108,8 @@ impl Client {
         self.download(&["v1", "volumes", volume, "content"], query.into_iter().collect()).await
     }
 
-    /// The disk of an image that is [`in_replicas`](Image::in_replicas), from an offset on, with the remaining length.
+    /// Streams the disk contents of an image that is stored as a volume snapshot
+    /// ([`in_replicas`](Image::in_replicas)), starting at an offset. Also returns the remaining length.
     pub async fn image_content(
         &self,
         image: &str,

@@ -43,7 +43,7 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "hosted-vaults", city, "backups"]).query(&moment)).await
     }
 
-    /// The encrypted backup of that city's state.
+    /// Downloads the encrypted backup of the partner `city`'s state from the vault that this city hosts for it.
     pub async fn hosted_vault_state(&self, city: &str, moment: VaultMoment) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "hosted-vaults", city, "state"]).query(&moment)).await
     }

@@ -74,7 +74,7 @@ impl Client {
         self.json(Call::new(Method::POST, &path).body(&compare)).await
     }
 
-    /// Zeroes up to 256 blocks that no replica has intact. Repeat it until it returns none.
+    /// Zeroes up to 256 blocks that are damaged on every replica. Call it repeatedly until it reports no more blocks.
     pub async fn zero_damaged_blocks(&self, volume: &str, project: Option<&str>) -> Result<v1::ZeroedBlocks> {
         let path = ["v1", "volumes", volume, "zero-damaged"];
         self.json(Call::new(Method::POST, &path).query(&within(project))).await

@@ -13,7 +13,8 @@ use super::{
 };
 use crate::v1::{Event, EventQuery, Ready, Resync, SSE_EVENT, SSE_READY, SSE_RESYNC};
 
-/// The server sends something every 15 s; after three times that interval it counts as gone.
+/// The server sends a frame or a keepalive at least every 15 s. After three such intervals of silence, the
+/// connection counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 /// Maximum size of a frame of the stream.
 const FRAME_BYTES_MAX: usize = 1 << 20;

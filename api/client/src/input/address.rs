@@ -8,8 +8,8 @@ pub struct Address {
     /// A name or an IPv4 address, or an IPv6 address in brackets.
     pub server: String,
     pub port: Option<u16>,
-    /// The address was a link (`https://…`), so its port is that of HTTPS, whatever else the server listens
-    /// on.
+    /// Whether the input was a URL (`https://…`). If so, `port` is the server's HTTPS port, and not that of
+    /// another listener.
     pub is_link: bool,
 }
 

@@ -73,7 +73,7 @@ fn hook(text: &str, rest: &str) -> Result<Url, String> {
     let server = server_of(&url);
     let address = server.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = server == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    // Plain HTTP is allowed to a relay program on the servers themselves, where nobody can eavesdrop.
+    // Allow plain HTTP only for a webhook on the server itself, because loopback traffic cannot be eavesdropped.
     if url.scheme() == "http" && !is_here {
         return Err(format!("everybody on the way could read it; did you mean https:{rest}?"));
     }

@@ -1,4 +1,5 @@
-//! The recovery code: a private key that a person can write down and type. It opens the city's secret without the servers' shares.
+//! The recovery code: a private key that a person can write down and type. It decrypts the city's secret
+//! without the servers' key shares.
 //!
 //! ```text
 //! code:  base32 of 20 random bytes and 5 check bytes, in 8 groups of 5
@@ -80,8 +81,8 @@ pub fn key_text(key: PublicKey) -> String {
     Digest(key.0).to_string()
 }
 
-/// Parses a key, and refuses one that no code can belong to: a secret that is sealed to it would be lost, or
-/// open to all.
+/// Parses the public key of a recovery code. Rejects an invalid or weak key, because a secret encrypted to it
+/// could be decrypted by nobody, or by anybody.
 pub fn parse_key(text: &str) -> Result<PublicKey, String> {
     let bytes = text.parse::<Digest>().ok().map(|digest| digest.0);
     let valid = bytes.filter(|bytes| VerifyingKey::from_bytes(bytes).is_ok_and(|key| !key.is_weak()));

@@ -29,7 +29,7 @@ const TYPES: [&str; 7] = [
 /// The shortest RSA key that OpenSSH accepts (`RequiredRSASize`).
 const RSA_BITS_MIN: usize = 1024;
 
-/// Base64 prefix of every key, which encodes the length of its type.
+/// Every Base64-encoded key starts with this text, which encodes the leading zero bytes of its first length field.
 const KEY_BEGIN: &str = "AAAA";
 
 /// Prefixes of the valueless options that may precede a key.
@@ -119,17 +119,17 @@ pub fn read(text: &str) -> Result<String, KeyError> {
     }
 }
 
-/// Parses several lines: several keys, or one key that a window has wrapped.
+/// Parses multi-line input, which is either several keys (an error) or one line-wrapped key.
 fn of_lines(lines: &[String]) -> Result<String, KeyError> {
     let begins =
         |line: &&String| line.split(' ').any(|word| TYPES.contains(&word) || word.starts_with(KEY_BEGIN));
     let keys = lines.iter().filter(begins).count();
-    // A wrapped key may continue with the letters that keys begin with; its first line is then not a valid
-    // key.
+    // A continuation line of a wrapped key can start with `AAAA` by chance. So report several keys only if
+    // some line is a valid key by itself.
     if keys > 1 && lines.iter().any(|line| of_line(line).is_ok()) {
         return Err(KeyError::Several(keys));
     }
-    // If the key was wrapped at a space, that space is missing.
+    // Also try joining the lines with spaces, because wrapping at a space removes that space.
     of_line(&lines.concat()).or_else(|_| of_line(&lines.join(" "))).or_else(|_| of_line(&lines[0]))
 }
 
@@ -173,7 +173,7 @@ fn of_putty(lines: &[String]) -> Result<String, KeyError> {
     finished(None, &key, comment)
 }
 
-/// Builds the key's line, if its contents match its type.
+/// Builds the `authorized_keys` line, after checking that the type encoded in the key matches the declared type `said`.
 fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
     let bytes = BASE64.decode(key.as_bytes()).map_err(|_| KeyError::Damaged)?;
     let inner =

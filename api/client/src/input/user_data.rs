@@ -11,7 +11,7 @@ const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 /// Prefixes by which cloud-init recognises a script.
 const SCRIPTS: [&str; 3] = ["#!", "#cloud-boothook", "#part-handler"];
 
-/// User data as cloud-init reads it, and what had to be fixed for that.
+/// User data in a form that cloud-init can read, with the repairs that were needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserData {
     pub bytes: Vec<u8>,
@@ -19,7 +19,7 @@ pub struct UserData {
     pub mended: Vec<&'static str>,
 }
 
-/// Reads user data. Data that is already fixed stays unchanged.
+/// Normalises the encoding and line endings of user data. Data that needs no repair is returned unchanged.
 pub fn read(bytes: Vec<u8>) -> UserData {
     let mut mended = Vec::new();
     if bytes.starts_with(GZIP) {

@@ -162,13 +162,13 @@ fn see(kind: &str, name: &str) -> String {
 
 fn rename(kind: &str, name: &str) -> String {
     match kind {
-        // No command shows a snapshot without the name of its VM.
+        // Suggest no `show` command for a snapshot, because that command also needs the VM's name.
         "snapshot" => "Choose another name.".to_owned(),
         kind => format!("Choose another name, or see it: {}", see(kind, name)),
     }
 }
 
-/// Describes how to free an object so that it can be deleted.
+/// Returns the remedy for an object that cannot be deleted because it is in use.
 fn release(subject: &Subject) -> String {
     let id = subject.id();
     match subject {

@@ -97,7 +97,8 @@ pub struct AppServiceStatus {
 }
 
 impl AppService {
-    /// Moves the arguments of its commands, which may hold passwords, to variables. Returns those, for the application's `env`.
+    /// Replaces each argument of the service's commands with a variable name, because arguments may contain
+    /// passwords. Returns the variables, to be added to the application's `env`.
     pub fn conceal_arguments(&mut self, service: &str) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
         let commands = self.entrypoint.iter_mut().chain(&mut self.command).flatten();

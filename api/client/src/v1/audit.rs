@@ -142,7 +142,8 @@ pub struct AuditStatement {
     pub partner: Reference,
     /// The latest hash of the partner's log that the city has received.
     pub countersigns: Option<AuditHash>,
-    /// A hash that the partner holds of the city's log, and that this log does not contain.
+    /// Set if the partner has stored a hash of this city's audit log that the log does not contain, which
+    /// indicates a rewrite or rollback.
     pub lacks: Option<AuditHash>,
 }
 

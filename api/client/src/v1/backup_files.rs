@@ -37,7 +37,7 @@ pub enum FileRecord {
     Backup(FilesOrigin),
     /// A file or directory. A directory precedes its contents.
     Entry(SavedFile),
-    /// Announces a block of the last entry's contents, which follows this line.
+    /// Announces a block of the preceding `Entry`'s file contents. The raw bytes follow this line.
     Data {
         bytes: usize,
     },
@@ -57,7 +57,7 @@ pub struct FilesOrigin {
     /// `app`, `share`, `vm` or `volume`.
     pub kind: String,
     pub id: String,
-    /// The present name, unless the object is deleted.
+    /// The object's current name, if it has not been deleted.
     pub name: String,
     pub deleted: bool,
     pub at: Time,

@@ -137,7 +137,7 @@ impl fmt::Debug for BackupTargetAddress {
 }
 
 impl BackupTargetAddress {
-    /// The location. Absent fields keep their values from `before`.
+    /// Builds the backup target's location from the request. Absent fields keep their values from `before`.
     pub fn location(&self, before: Option<&TargetLocation>) -> Result<TargetLocation, Problem> {
         let parsed = self.url.as_deref().map(TargetLocation::from_url).or_else(|| before.cloned().map(Ok));
         let mut location =
@@ -186,7 +186,7 @@ impl BackupTargetAddress {
         [&self.password, &self.ssh_key, &self.access_key, &self.secret_key].iter().any(|it| it.is_some())
     }
 
-    /// The credentials, if they are of the kind that the location needs.
+    /// Builds the backup target's credentials from the request. Fails if they are of the wrong kind for `location`.
     pub fn credentials(&self, location: &TargetLocation) -> Result<TargetCredentials, Problem> {
         let Self { password, ssh_key, access_key, secret_key, .. } = self.clone();
         let why = match (location, password, ssh_key, access_key.zip(secret_key)) {

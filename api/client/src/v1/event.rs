@@ -7,7 +7,7 @@ use super::{CodedMessage, Consistency, Time};
 
 /// Name of the SSE frame that carries an [`Event`].
 pub const SSE_EVENT: &str = "event";
-/// Name of the SSE frame that announces from where on the watch sees everything: [`Ready`].
+/// Name of the SSE frame that carries [`Ready`], the position after which the watch delivers every event.
 pub const SSE_READY: &str = "ready";
 /// Name of the SSE frame that reports missed events: [`Resync`].
 pub const SSE_RESYNC: &str = "resync";

@@ -100,7 +100,8 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 pub const REQUEST_ID: &str = "x-request-id";
 /// The header with the Raft index of the state from which the response was read.
 pub const APPLIED_INDEX: &str = "x-scp-applied-index";
-/// The header with the maximum age of that state, in milliseconds; 0 for linearizable reads.
+/// The header with an upper bound on the staleness of the state that served the response, in milliseconds; 0
+/// for linearizable reads.
 pub const AGE_MS: &str = "x-scp-age-ms";
 /// The header with the leader's API address, `host:port`. It is set in the response to a batch that another
 /// node served.

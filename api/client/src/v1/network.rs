@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 
 use super::Reference;
 
-/// Requests leave out empty settings, which servers of earlier releases would refuse.
+/// Used to omit settings with default values from requests, because servers of earlier releases reject fields
+/// that they do not know.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

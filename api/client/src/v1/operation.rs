@@ -1,4 +1,4 @@
-//! Operations: long work that outlasts its client and its server.
+//! Operations: long-running tasks that continue if the client disconnects or the server fails.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

@@ -8,7 +8,7 @@ use super::{Reference, Time};
 /// Maximum number of entries in one response. If there are more, query one project at a time.
 pub const WHERE_ENTRIES_MAX: usize = 50_000;
 
-/// The country code for an export, whose country is unknown.
+/// Placeholder country code for exported data, whose location is unknown.
 pub const COUNTRY_UNKNOWN: &str = "ZZ";
 
 /// One clause of a policy.

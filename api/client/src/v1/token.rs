@@ -9,7 +9,7 @@ use super::{CityRole, Grant, ProjectRole, Reference, Time};
 
 /// Default lifetime of an access token: a working day.
 pub const TOKEN_LIFETIME_S_DEFAULT: u64 = 12 * 3600;
-/// Maximum lifetime of an access token, which is meant for machine users such as a metrics scraper.
+/// Maximum lifetime of an access token. Such long lifetimes are meant for machine users, such as a metrics scraper.
 pub const TOKEN_LIFETIME_S_MAX: u64 = 90 * 24 * 3600;
 
 /// Maximum lifetime of an expiring API token: ten years.

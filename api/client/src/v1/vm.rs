@@ -9,7 +9,7 @@ use super::{
     Consistency, Hardware, HardwareChange, Reference, Resources, SecurityRule, Time, VmPort, VmVolume,
 };
 
-/// Default length of the end of the console log that is returned.
+/// Default number of bytes returned from the end of the console log.
 pub const CONSOLE_LOG_BYTES_DEFAULT: u64 = 64 << 10;
 /// Maximum number of bytes of a console log that are returned.
 pub const CONSOLE_LOG_BYTES_MAX: u64 = 1 << 20;

@@ -29,8 +29,8 @@ fn control(vm: VmId, action: impl Into<v1::VmAction>) -> V1 {
     V1::post(format!("/v1/vms/{vm}/actions"), &action.into())
 }
 
-/// Returns the request for an action without arguments, and the statuses that allow it. An empty list means
-/// that all do.
+/// Maps a Nova action without arguments to its `/v1` request and the server statuses in which it is allowed.
+/// An empty list allows every status.
 fn plain(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
     let route = |verb: &str| V1::post(format!("/v1/vms/{vm}/{verb}"), &());
     Some(match action {
@@ -155,7 +155,7 @@ struct Rebuild {
     #[serde(rename = "imageRef")]
     image: String,
     metadata: Option<metadata::Metadata>,
-    /// The administrator's password. If absent, the new disk has none.
+    /// The guest's root password. If absent, none is set on the rebuilt disk.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]

@@ -65,7 +65,7 @@ struct Device {
 /// The disks of one server, with all references resolved.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Disks {
-    /// The image of the server's own disk, or `None` if it boots from `boot`.
+    /// The image from which the server's root disk is created, or `None` if the server boots from the volume `boot`.
     pub(super) image: Option<ImageId>,
     boot: Option<Device>,
     others: Vec<Device>,
@@ -76,8 +76,8 @@ pub(super) fn invalid(fault: Fault) -> Fault {
     fault.with_status(400)
 }
 
-/// Returns the volume snapshots that one of the project's own images refers to. Another project's image boots
-/// only from its own data, because its owner must not choose which of this project's data the server gets.
+/// Returns the block device mappings stored on an image, which refer to volume snapshots. Mappings on another project's
+/// image are ignored, because its owner could use them to attach this project's snapshots to the server.
 fn mappings_of(os: &Os, image: &Image) -> Result<Vec<Mapping>> {
     let text = os.state.annotations(Subject::Image(image.id)).metadata.get(IMAGE_PROPERTY);
     let Some(text) = text.filter(|_| image.project == os.project) else { return Ok(Vec::new()) };

@@ -1,5 +1,6 @@
 //! Creates servers. Each is one command, with its new ports; its new volumes are created before it, and deleted again if it is
-//! refused. A request with several commands is an [operation](crate::operation), which its first server publishes.
+//! refused. A request with several commands is an [operation](crate::operation), which is published (kept on
+//! failure) with its first server.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -60,7 +61,7 @@ struct NewServer {
     return_reservation_id: Option<bool>,
     #[serde(default, deserialize_with = "input::boolean")]
     config_drive: Option<bool>,
-    /// The administrator's password. If absent, none is generated or returned.
+    /// The guest's root password. If absent, none is generated or returned.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     /// Accepted because clients send these fields as empty lists.
@@ -93,7 +94,7 @@ struct Hints {
 /// The settings that all servers of one request share.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// The server that the response names.
+    /// The id of the first server, which is the one that the response returns.
     pub(crate) first: VmId,
     name: String,
     min: u32,
@@ -170,7 +171,7 @@ fn join_group(os: &Os, id: Option<&str>, vm: &mut VmCreate) -> Result<()> {
     Ok(())
 }
 
-/// Security groups apply to the ports that are created, and not to existing ones.
+/// Resolves the requested NICs to ports. The security groups in `names` apply only to new ports, not to existing ones.
 async fn ports(os: &mut Os, mut nics: Vec<Nic>, names: &[GroupName]) -> Result<Vec<VmPort>> {
     let project = os.project;
     if nics.is_empty() {
@@ -257,7 +258,7 @@ fn vms(created: &[Subject]) -> Vec<VmId> {
     created.iter().filter_map(|it| if let Subject::Vm(id) = it { Some(*id) } else { None }).collect()
 }
 
-/// The volumes that were created after the last server.
+/// Returns the volumes that were created after the last server, and so belong to no server yet.
 fn unattached(created: &[Subject]) -> &[Subject] {
     created.rsplit(|it| matches!(it, Subject::Vm(_))).next().unwrap_or_default()
 }

@@ -33,7 +33,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     query.finish()?;
     let groups = os.resources::<ServerGroup>().filter(|(it, _)| of_all || it.project == Some(os.project));
     let paged = page.of(&os, groups.collect(), |(it, _), _| json!(it.id.to_string()))?;
-    // This response has no links at any microversion.
+    // Omit pagination links, because Nova's server group list has none at any microversion.
     let views: Vec<Value> = paged.items.into_iter().map(|(it, group)| view(&os, it, group)).collect();
     ok(&json!({ "server_groups": views }))
 }

@@ -17,7 +17,7 @@ use crate::{
     input, ok, time, volume,
 };
 
-/// Properties of an image that was taken from a server.
+/// Names of the properties that are set on an image created from a server.
 const SERVER: &str = "instance_uuid";
 const TYPE: &str = "image_type";
 const BACKUP_TYPE: &str = "backup_type";
@@ -60,7 +60,7 @@ fn detail(os: &Os, image: &Image) -> Value {
 fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
     let page = query.page(os, &[])?;
     let (name, wanted_status) = (query.take("name"), query.take("status"));
-    // A server is named by its id or its URL.
+    // The `server` filter can be an id or a URL that ends with the id.
     let server = query.take("server").and_then(|text| Some(text.rsplit('/').next()?.to_owned()));
     let properties = [(SERVER, server), (TYPE, query.take("type"))];
     let since = query.take("changes-since").map(|text| time::parse("changes-since", &text)).transpose()?;
@@ -124,7 +124,8 @@ pub(super) struct NewBackup {
     metadata: Option<metadata::Metadata>,
 }
 
-/// The action `createBackup`: an image, after which the oldest ones of its type are deleted.
+/// Handles the action `createBackup`: creates an image of the server, and then deletes its oldest images of
+/// the same backup type that exceed `rotation`.
 pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
     let rotation = body.rotation.ok_or_else(|| Fault::bad_request("The backup needs a rotation."))?;
     if os.state.boot_volume_of(vm.id).is_some() {
@@ -161,9 +162,9 @@ async fn start(os: &mut Os, vm: &Vm, name: &str, steps: Steps) -> Reply {
     Ok(response)
 }
 
-/// Plans the copies for a server's image. For a server with a boot volume, the image also refers to a
-/// snapshot of each volume, from which a new server's volumes are created. The image is the last copy, and
-/// inherits the requirements of the disk's original image.
+/// Plans the volume copies needed to create an image of a server. If the server boots from a volume, they include a
+/// snapshot of each attached volume, which the image refers to so that a new server gets those volumes too. The last
+/// copy is the image itself, which inherits the minimum disk and memory of the root disk's original image.
 fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Result<Vec<VolumeCopy>> {
     super::check_name(name)?;
     metadata::check(&properties)?;
@@ -183,7 +184,7 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
         let (disk, memory) = (base.settings.min_disk_mib, base.settings.min_memory_mib);
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
-    // The boot volume's snapshot is the first.
+    // If volume snapshots were planned, the first is of the boot volume, so the image can reuse its data.
     let layout = copies.first().map_or(Layout::Compact, |it| Layout::Like(it.image.id));
     copies.push(VolumeCopy::new(os, root, new, layout));
     Ok(copies)
@@ -208,7 +209,8 @@ fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<Volu
     for (id, number) in view::attached_volumes(&os.state, vm).zip(1_u128..) {
         let (resource, spec) = volume::find(os, &id.to_string())?;
         let (is_root, is_own) = (spec.is_root, resource.made_for == Some(vm.id));
-        // The ids of an operation's images differ only in their last 32 bits.
+        // Derive the snapshot's id from the image's, because the ids of one operation's images must be equal
+        // except for their last 32 bits.
         let snapshot = ImageId::from_u128(new.id.0.as_u128() ^ number);
         let mut copy = volume::snapshots::plan(os, id, new.annotations.clone())?;
         copy.image.id = snapshot;

@@ -32,8 +32,8 @@ fn networks(os: &Os, project: ProjectId) -> impl Iterator<Item = &Resource> {
     os.resources::<Network>().map(|(network, _)| network).filter(move |it| it.project == Some(project))
 }
 
-/// The network for a port that names none. `None` if the project has no network yet, in which case it gets
-/// the network `default`.
+/// Returns the project's only network, for a port request that names none, and fails if there are several.
+/// `None` means that the project has no network yet, so the network `default` will be created.
 pub(super) fn only_network(os: &Os, project: ProjectId) -> Result<Option<ResourceId>> {
     let mut all = networks(os, project);
     match (all.next(), all.next()) {
@@ -44,7 +44,7 @@ pub(super) fn only_network(os: &Os, project: ProjectId) -> Result<Option<Resourc
     }
 }
 
-/// Whether ports in this network get the default group when they name none.
+/// Whether ports in this network get the default security group when the request names none.
 pub(super) fn has_port_security(os: &Os, network: Option<ResourceId>) -> bool {
     network.and_then(|id| os.state.spec_of::<Network>(id)).is_none_or(|network| !network.has_no_port_security)
 }
@@ -102,7 +102,7 @@ struct FixedIp {
     ip_address: IpAddr,
 }
 
-/// The server, if the caller may change its ports now.
+/// Looks up a server, and checks that the caller's permissions and the server's status allow a change to its ports.
 fn changeable(os: &Os, id: &str, action: &str) -> Result<(VmId, ProjectId)> {
     let vm = os.vm(id)?;
     os.may(Action::VmManage, Scope::Project(vm.spec.project))?;

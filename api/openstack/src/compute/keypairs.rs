@@ -1,4 +1,4 @@
-//! Key pairs. They belong to the project, where Nova's belong to a user.
+//! Key pairs. They belong to the project, whereas in Nova they belong to a user.
 
 use axum::http::StatusCode;
 use data_encoding::BASE64;

@@ -62,7 +62,7 @@ fn quota_set(os: &Os, project: Option<ProjectId>, view: fn(Row) -> Value) -> Val
 }
 
 fn shown(project: ProjectId, mut set: Value, mut query: Query) -> Reply {
-    // The quota of a user is that of the project.
+    // Ignore `user_id`: quotas exist only per project, not per user.
     query.take("user_id");
     query.finish()?;
     set["id"] = json!(hex(project.0));

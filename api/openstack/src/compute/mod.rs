@@ -163,7 +163,7 @@ struct Link {
     href: String,
 }
 
-/// Builds a bookmark link. Nova's have no version and cannot be followed, but this one can.
+/// Builds a `bookmark` link. Nova's bookmark URLs omit the API version and do not resolve, but the URL built here does.
 fn bookmark(os: &Os, collection: &str, id: &str) -> Link {
     Link { rel: "bookmark", href: [os.origin.as_str(), "/compute/v2.1/", collection, "/", id].concat() }
 }
@@ -186,14 +186,15 @@ fn check_name(name: &str) -> Result<()> {
     input::check_length("name", name)
 }
 
-/// A resource of this project. An administrator sees those of other projects too, which a server cannot use.
+/// Finds a resource that belongs to `project`. The check matters for administrators, who also see other
+/// projects' resources, which a server cannot use.
 fn own<'a, T: Of>(os: &'a Os, project: ProjectId, noun: &str, id: &str) -> Result<(&'a Resource, &'a T)> {
     let found = os.resource::<T>(noun, id)?;
     if found.0.project == Some(project) { Ok(found) } else { Err(Fault::not_found(noun, id)) }
 }
 
-/// Waits until a running guest has its new set of devices, or the request is near its time limit. A slower
-/// guest gets them later.
+/// Waits until a running guest's devices have been attached or detached, or until the request is near its
+/// time limit. In the latter case the change completes in the background.
 async fn wait_for_guest(os: &mut Os, id: VmId) -> Result<()> {
     let is_behind =
         |vm: &Vm| vm.status.phase == VmPhase::Running && vm.status.observed_generation < vm.generation;

@@ -1,4 +1,4 @@
-//! The action `os-getVNCConsole`. Nova's URL carries a token; this one is a page of the web console, which needs a login.
+//! The action `os-getVNCConsole`. Nova's URL carries a token; the URL returned here is a page of the web console, which needs a login.
 
 use scp_model::vm::Vm;
 use scp_server::{Action, Scope};

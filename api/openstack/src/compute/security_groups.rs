@@ -18,7 +18,7 @@ use crate::{
     ok,
 };
 
-/// A stored group of the project, by its name or id.
+/// Finds an existing security group of the project by name or id.
 pub(super) fn named(os: &Os, project: ProjectId, text: &str) -> Result<ResourceId> {
     let own =
         os.resources::<SecurityGroup>().map(|(group, _)| group).filter(|it| it.project == Some(project));
@@ -32,7 +32,7 @@ pub(super) fn named(os: &Os, project: ProjectId, text: &str) -> Result<ResourceI
     }
 }
 
-/// Changes the groups of these ports.
+/// Changes the security groups of these ports.
 async fn regroup(
     os: &mut Os,
     ports: Vec<ResourceId>,

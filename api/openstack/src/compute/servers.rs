@@ -35,7 +35,7 @@ struct Filter {
     ipv6: Option<Regex>,
     statuses: Vec<String>,
     changes_since: Option<Timestamp>,
-    /// Parameters that are compared with [`field`].
+    /// Exact-match filters: each pair is a key for [`field`] and the value that the server must have.
     equal: Vec<(&'static str, String)>,
 }
 
@@ -172,7 +172,7 @@ enum DiskConfig {
 impl Described {
     pub(super) const FIELDS: [&'static str; 4] = ["name", "accessIPv4", "accessIPv6", "OS-DCF:diskConfig"];
 
-    /// Removes these fields from a larger body.
+    /// Removes the named `fields` from a request body, and parses them.
     pub(super) fn take(body: &mut Value, fields: &[&str]) -> Result<Self> {
         let taken = fields.iter().filter_map(|key| body.as_object_mut()?.remove_entry(*key));
         input::typed("server", Value::Object(taken.collect()))
@@ -213,7 +213,7 @@ fn canonical<A: std::str::FromStr + ToString>(field: &str, text: Option<&str>) -
     text.map(parse).transpose()
 }
 
-/// Gives the VM a new display name, and the nearest free name.
+/// Sets the VM's display name, and changes its platform name to the closest valid name that is not taken.
 pub(super) async fn rename(os: &mut Os, id: VmId, name: &str, annotations: AnnotationChange) -> Result<()> {
     let (subject, project) = (Subject::Vm(id), os.vm(&id.to_string())?.spec.project);
     if os.state.display_name(subject) == name {

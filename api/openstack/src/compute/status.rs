@@ -35,7 +35,8 @@ impl Status {
             return Self::of_task(task);
         }
         match phase {
-            // Terraform expects `SHUTOFF` or `ACTIVE` until the server is gone.
+            // Keep reporting `SHUTOFF` or `ACTIVE` during deletion, because Terraform expects one of them
+            // until the server is gone.
             VmPhase::Deleting => (if is_stopped { SHUTOFF } else { ACTIVE }).during("deleting"),
             _ if is_unreachable && !is_stopped => settled("UNKNOWN", "active"),
             VmPhase::Crashed if !is_stopped => settled("ERROR", "error"),
@@ -92,7 +93,7 @@ impl Status {
         matches!(self.status, "ACTIVE" | "BUILD" | "REBUILD" | "RESIZE" | "VERIFY_RESIZE")
     }
 
-    /// Refuses an action unless the server is at rest in one of these statuses.
+    /// Refuses an action unless the server has one of these statuses and no task in progress.
     pub(super) fn allows(self, action: &str, statuses: &[&str]) -> Result<()> {
         let state = match self.task_state {
             None if statuses.contains(&self.status) => return Ok(()),

@@ -91,7 +91,7 @@ struct Extensions<'a> {
 #[serde(untagged)]
 enum Image {
     Of(Reference),
-    /// An empty string: the server boots from a volume.
+    /// Serialised as an empty string, which is how Nova shows the image of a server that boots from a volume.
     None(&'static str),
 }
 
@@ -239,7 +239,7 @@ impl<'a> Viewer<'a> {
         }
     }
 
-    /// The name stands in for the id of a flavor that was deleted.
+    /// Returns the id of the VM's flavor, or the flavor's name if it has been deleted.
     pub(super) fn flavor_id<'b>(&'b self, vm: &'b Vm) -> &'b str {
         self.flavor_ids.get(&vm.spec.flavor).map_or(vm.spec.flavor.as_str(), String::as_str)
     }

@@ -1,4 +1,4 @@
-//! Trove's backups. The platform archives every database continuously, so a backup is a name for a moment of that archive,
+//! Trove's backups. The platform archives every database continuously, so a backup is a named point in time in that archive,
 //! stored as an annotation of the instance. It expires with the archive.
 
 use std::time::Duration;
@@ -127,8 +127,8 @@ struct BackupBody {
     incremental: Option<bool>,
 }
 
-/// Creates a backup. Starts a full backup unless the request is incremental, which needs no work, since the
-/// log is archived anyway.
+/// Creates a Trove backup. A non-incremental request starts a full backup. An incremental one needs no work,
+/// because the WAL or binlog is archived continuously.
 async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;

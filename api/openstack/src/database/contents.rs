@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::{find, find_own, reply_with_list};
 use crate::{Cloud, Envelope, Fault, Id, Ids, Os, Query, Reply, Result, empty, ok};
 
-/// Users log in from every host.
+/// The only supported host pattern: a database user can log in from any host.
 const ANY_HOST: &str = "%";
 
 pub(super) fn routes() -> Router<Cloud> {
@@ -63,7 +63,7 @@ fn has_database(database: &Database, name: &str) -> bool {
 }
 
 fn user<'a>(database: &'a Database, text: &str) -> Result<&'a Name> {
-    // python-troveclient encodes the name twice.
+    // Decode the remaining `%2e`, because python-troveclient percent-encodes the name twice.
     let text = text.replace("%2e", ".");
     let name = text.strip_suffix("@%").unwrap_or(&text);
     database.users.keys().find(|it| it.as_str() == name).ok_or_else(|| Fault::not_found("User", name))
@@ -130,7 +130,8 @@ fn all_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {
     missing.map_or(Ok(()), |it| Err(Fault::not_found("Database", &it.name)))
 }
 
-/// Commits a change. If the instance runs, it waits a moment for the engine, so that a new user can log in at once.
+/// Commits a change to an instance. If the instance is running, waits briefly for the engine to apply the
+/// change, so that a new user can log in immediately.
 async fn edit(mut os: Os, id: &str, edit: impl Fn(&Os, &Database) -> Result<Database>) -> Reply {
     os.commit_change(|os| {
         let (resource, database) = find_own(os, id)?;

@@ -57,7 +57,7 @@ struct Datastore {
 }
 
 impl Datastore {
-    /// Chooses the engine. `restored` is the engine of the backup.
+    /// Chooses the database engine. When restoring from a backup, `restored` is that backup's engine.
     fn engine(&self, os: &Os, restored: Option<Engine>) -> Result<Engine> {
         let named = self.name.as_deref().map(|name| catalog::engine(os, name)).transpose()?;
         named.or(restored).ok_or_else(|| Fault::bad_request("An instance needs a datastore."))
@@ -106,7 +106,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         memory_mib: Some(flavor.resources.memory_mib),
         storage_mib: body.volume.map(Size::mib).transpose()?.flatten(),
         network: network.map(|id| id.to_string()),
-        // A throwaway password for the user that `/v1` adds, which is removed again.
+        // `/v1` always adds an initial database user. That user is removed again, so give it a throwaway password.
         password: Uuid::new_v4().to_string(),
         from: backup.as_ref().map(|backup| backup.instance.to_string()),
         at: backup.as_ref().map(|backup| backup.at.into()),
@@ -137,7 +137,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     ok(&json!({ "instance": view(&os, resource, database) }))
 }
 
-/// The database that `/v1` would create.
+/// Validates the request as `/v1` does, and returns the resulting database spec without creating it.
 fn validated(os: &Os, request: &v1::DatabaseCreate) -> Result<Database> {
     let mut invalid = Invalid::default();
     let spec = Database::asked(&Look { state: &os.state, project: Some(os.project) }, request, &mut invalid);

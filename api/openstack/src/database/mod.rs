@@ -53,7 +53,8 @@ fn find_own<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Database)> {
     Ok(found)
 }
 
-/// Trove's list: its links are under `links`. `id` is the field that serves as the marker.
+/// Builds a paginated list response in Trove's format, which puts the next page's link under `links`. `id`
+/// names the field that serves as the pagination marker.
 fn reply_with_list(os: &Os, key: &str, id: &str, mut query: Query, views: Vec<Value>) -> Reply {
     let page = query.page(os, &[])?;
     query.finish()?;
@@ -65,8 +66,8 @@ fn reply_with_list(os: &Os, key: &str, id: &str, mut query: Query, views: Vec<Va
     ok(&body)
 }
 
-/// The primary of a new instance, if its restore is refused or it keeps failing. As in Trove, the instance stays
-/// until its user deletes it.
+/// Returns a new instance's primary if it has failed: its restore was refused, or it keeps failing. As in
+/// Trove, a failed instance remains until its user deletes it.
 fn failed_primary<'a>(os: &Os, status: &'a DatabaseStatus) -> Option<&'a Member> {
     let primary = status.members.get(&status.primary?).filter(|it| it.phase == MemberPhase::Failing)?;
     let why = primary.message.as_deref().filter(|why| *why != RESTORE_AWAITS_LOG)?;
@@ -123,7 +124,7 @@ fn timestamp(at: scp_model::Timestamp) -> String {
 }
 
 async fn list(os: Os, mut query: Query) -> Reply {
-    // No instance belongs to one of Trove's clusters, so both values give the same list.
+    // Ignore `include_clustered`, because no instance belongs to a Trove cluster.
     query.flag("include_clustered")?;
     let own = os.resources::<Database>().filter(|(it, _)| it.project == Some(os.project));
     let views = own.map(|(resource, database)| view(&os, resource, database)).collect();
@@ -153,7 +154,8 @@ struct Access {
 }
 
 impl Access {
-    /// The public address that the instance is to have. `before` has the ranges of the present one.
+    /// Returns the instance's public access settings, or `None` if it is to be private. `before` holds the
+    /// currently allowed CIDRs if the instance is already public.
     fn public(self, before: Option<Vec<String>>) -> Result<Option<v1::DatabasePublic>> {
         if self.is_public.unwrap_or(before.is_some()) {
             let allow = self.allowed_cidrs.or(before).unwrap_or_default();
@@ -233,7 +235,8 @@ async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let (resource, _) = find_own(&os, &id)?;
-    // Refuse while backups exist, because Trove's users expect backups to outlive their instance.
+    // Refuse the deletion while the instance has backups: they would be deleted with it, but Trove's users
+    // expect them to outlive it.
     if let Some(backup) = backups::of(&os, resource).next() {
         let why =
             format!("Instance {id} has backups, which cannot be restored without it. Delete them first");

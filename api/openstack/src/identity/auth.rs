@@ -1,4 +1,4 @@
-//! Authentication: a password (with a TOTP code if the user has one), a token or an application credential for a token.
+//! Authentication: issues a token for a password (with any TOTP code), another token or an application credential.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -89,7 +89,7 @@ struct Login<'a> {
     claims: Claims,
     /// The token's details, including the scope to use if the request names none.
     scoped: Scoped,
-    /// Whether another scope is refused.
+    /// Whether the login is restricted to its own scope, so that a request for another scope is refused.
     is_confined: bool,
 }
 

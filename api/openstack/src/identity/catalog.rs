@@ -36,7 +36,8 @@ fn endpoints_of(service: usize, url: &str) -> impl Iterator<Item = Value> {
     })
 }
 
-/// A registered URL with its variables replaced. `None` if it has an unknown one, or needs a project and there is none.
+/// Substitutes the variables in a registered endpoint URL. Returns `None` if a variable is unknown, or if the
+/// URL needs a project and `project` is `None`.
 fn expanded(url: &str, user: UserId, project: Option<ProjectId>) -> Option<String> {
     let project = project.map(|project| project.0);
     let mut url = url.replace("$(", "%(");
@@ -95,8 +96,8 @@ pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
     views
 }
 
-/// Validates a registered service. Clients choose a service by its type, so a second one of a type could take
-/// the place of the platform's.
+/// Validates a service that an administrator registers. It must not have the type of a built-in service,
+/// because clients choose services by type and could pick the wrong one.
 pub(super) fn check_service(service: &CatalogService) -> Result<()> {
     match service.r#type.trim() {
         "" => Err(Fault::bad_request("Invalid input for type: the service needs one.")),

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::{check_name, links, roles::Role, token_project, users};
 use crate::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, created, empty, hex, names, ok, time};
 
-/// The expiry as the client wrote it. The token's own is rounded down to a whole number of seconds from its creation.
+/// Attribute that stores the expiry exactly as the client wrote it, because the API token's lifetime is
+/// rounded down to whole seconds.
 const EXPIRES_AT: &str = "expires_at";
 
 #[derive(Deserialize)]
@@ -56,7 +57,8 @@ fn view(os: &Os, token: &ApiToken) -> Value {
     })
 }
 
-/// A token for one project shows the credentials of that project only.
+/// Lists the user's application credentials that the caller may see. A caller whose token is limited to one
+/// project sees only that project's credentials.
 fn visible<'a>(os: &'a Os, user: &str) -> Result<impl Iterator<Item = &'a ApiToken> + use<'a>> {
     let tokens = os.state.api_tokens_of(users::find(os, user)?.id);
     let only = token_project(os).filter(|_| !os.is_admin());
@@ -84,7 +86,8 @@ pub(super) async fn delete(mut os: Os, Ids(user, id): Ids) -> Reply {
     empty(StatusCode::NO_CONTENT)
 }
 
-/// The highest of the requested roles, all of which the caller must have. Without any, the caller's current role.
+/// Chooses a new credential's role: the highest of the requested roles, all of which the caller must have. If
+/// none is requested, uses the caller's current role.
 fn role(os: &Os, requested: &[NamedRole]) -> Result<Option<Role>> {
     let held: Vec<Role> = Role::effective(&os.identity, Scope::Project(os.project)).collect();
     let mut highest = None;

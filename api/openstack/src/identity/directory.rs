@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{catalog, check_name, check_no_options, domains, finish_lookup, links, roles::Role, s3};
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, created, empty, hex, input, merged, ok};
 
-/// Maximum attempts. When changes to one entry race, at least one succeeds in each round.
+/// Maximum attempts to change an entry. Each conflict means that a concurrent change has succeeded, so retries make progress.
 const ATTEMPTS_MAX: usize = 16;
 
 type Fields = Map<String, Value>;
@@ -86,8 +86,8 @@ pub(super) async fn store(
     }
 }
 
-/// Returns the entry with its blob decrypted. A server without the city's secret leaves it encrypted, so that
-/// an update preserves it.
+/// Returns the entry, with its `blob` decrypted if it is a credential. A server that lacks the city's secret
+/// leaves the blob encrypted, so that an update preserves it.
 pub(super) fn opened(os: &Os, entry: &Entry) -> Entry {
     let Entry::Credential(credential) = entry else { return entry.clone() };
     os.opened(scp_model::secret::key_of_user(credential.user_id), entry).unwrap_or_else(|_| entry.clone())
@@ -132,8 +132,8 @@ impl Collection {
         self.completed(os, view)
     }
 
-    /// Returns the entries that the caller may see. Administrators see blobs, auditors also see other
-    /// entries, and everybody sees regions and the platform's own objects.
+    /// Returns the entries that the caller may see. Everybody sees regions and built-in objects. Auditors see
+    /// all other entries except policies and credentials, which only administrators see.
     fn views(self, os: &Os, keep: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
         match self.kind {
             EntryKind::Policy | EntryKind::Credential => os.may(Action::UserManage, Scope::City)?,
@@ -172,7 +172,7 @@ impl Collection {
         os.state.entry(&self.kind.key(id)).ok_or_else(|| Fault::not_found(word, id))
     }
 
-    /// The fields of a request, without those that only repeat a constant.
+    /// Extracts a request's fields, dropping those that only state a fixed value, such as a domain's empty `tags`.
     fn given(self, body: Envelope) -> Result<Fields> {
         let mut fields: Fields = body.open(self.kind.word())?;
         if matches!(self.kind, EntryKind::Domain | EntryKind::Role) {
@@ -218,7 +218,8 @@ impl Collection {
         Ok(entry)
     }
 
-    /// As in Keystone, an endpoint's `region`, unlike its `region_id`, is created if it does not exist.
+    /// Creates or updates an entry. As in Keystone, a missing region is created if an endpoint names it in
+    /// `region`, but not if it uses `region_id`.
     async fn write(
         self,
         os: &mut Os,

@@ -1,4 +1,4 @@
-//! Domains. A further domain groups users, projects and groups, and a login has to name it. It has no roles of its own.
+//! Domains. A non-default domain groups users, projects and groups, and a login has to name it. It has no roles of its own.
 
 use scp_model::{
     Subject,

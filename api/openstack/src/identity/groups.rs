@@ -1,6 +1,6 @@
 //! The members of groups, and assignments of the directory's roles to users and groups.
 //!
-//! Such a role is in tokens, for registered services. Only administrators assign it, because its meaning there is unknown.
+//! These roles appear in tokens for use by external services. Only administrators assign them, since their effect is unknown.
 
 use axum::{
     extract::Path,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{Fault, Id, Ids, Os, Query, Reply, Result, empty};
 
-/// Checks, makes or removes a membership or an assignment.
+/// Checks, creates or removes a group membership or a role assignment, depending on the HTTP method.
 async fn relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> Reply {
     if method != Method::PUT && os.state.entry(&key).is_none() {
         return Err(Fault::new(404, format!("The {} does not exist.", key.kind.word())));
@@ -82,7 +82,8 @@ pub(super) async fn list_roles(os: Os, Ids(project, group): Ids, query: Query) -
     os.list("roles", query, roles_of(&os, project, &holder), &[])
 }
 
-/// The directory's roles that are assigned to this holder itself, if the caller may see them.
+/// Lists the Keystone directory roles that are assigned directly to a user or group in the project. Empty if
+/// the caller may not see them.
 pub(super) fn roles_of(os: &Os, project: ProjectId, holder: &Holder) -> Vec<Value> {
     let is_visible = os.allowed(Action::UserRead, Scope::City);
     let held =
@@ -110,7 +111,7 @@ pub(super) fn assignment_view(state: &State, assignment: &Assignment, holder: &H
     json!({ "role": role_reference(state, &assignment.role_id), key: holder, "scope": { "project": project } })
 }
 
-/// The users who have a role through this holder.
+/// Expands the holder of a role assignment to users: a group's members, or the user itself.
 pub(super) fn users_of(state: &State, holder: &Holder) -> Vec<Holder> {
     let Holder::Group(group) = holder else { return vec![holder.clone()] };
     let members = state.entries(EntryKind::Membership).filter_map(|(_, entry)| match entry {

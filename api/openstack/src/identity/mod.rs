@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::{Cloud, Fault, Os, Query, Result, hex};
 
-/// The attribute of a user that gives the scope of a login without one.
+/// User attribute that names the project to use when a login request specifies no scope.
 const DEFAULT_PROJECT: &str = "default_project_id";
 
 pub(super) fn routes() -> Router<Cloud> {
@@ -77,8 +77,8 @@ fn token_project(os: &Os) -> Option<ProjectId> {
     Some(os.project).filter(|project| !project.0.is_nil())
 }
 
-/// Finishes the query of a lookup of one object. Clients also send `domain_id`, which must match the
-/// object's.
+/// Validates the remaining query parameters of a request for one object. Clients may send `domain_id`, which
+/// must match the object's domain.
 fn finish_lookup(mut query: Query, view: &Value) -> Result<()> {
     if query.take("domain_id").is_some_and(|domain| view["domain_id"] != domain) {
         return Err(Fault::new(404, "The object is not in this domain."));

@@ -1,4 +1,4 @@
-//! The platform's four roles, and their assignments. Those of the directory's roles are in [`groups`].
+//! The platform's four roles, and their assignments. Assignments of Keystone directory roles are in [`groups`].
 //!
 //! A user has one role in a project, which includes the lower ones. `admin` is the city role, wherever it is assigned.
 //! `reader` on the system or the default domain is the city role auditor.
@@ -97,7 +97,7 @@ impl Role {
     }
 }
 
-/// The parameters of the routes for projects, the domain and the system.
+/// The path parameters of the role assignment routes for a project, the domain or the system.
 #[derive(Deserialize)]
 pub(super) struct Assignment {
     id: Option<String>,
@@ -107,7 +107,7 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    /// The user, and the project unless the assignment is for the city.
+    /// Resolves the assignment's user and project. The project is `None` for a city-wide role.
     fn target<'a>(&self, os: &'a Os) -> Result<(&'a User, Option<ProjectId>)> {
         let project =
             self.id.as_deref().map(|id| projects::find(os, id)).transpose()?.map(|project| project.id);
@@ -197,7 +197,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         os.may(Action::GrantManage, Scope::Project(os.project))?;
     }
     let is_effective = query.flag("effective")?.unwrap_or_default();
-    // Names are always included.
+    // Ignore `include_names`, because the response always includes names.
     query.flag("include_names")?;
     let filters = [
         ("user.id", "/user/id"),

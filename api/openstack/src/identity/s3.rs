@@ -49,7 +49,7 @@ struct Signed {
 }
 
 impl Signed {
-    /// Verifies a signature of version 4 or 2. `None` if it is wrong.
+    /// Verifies an AWS signature of version 4 or 2. Returns `None` if it is invalid.
     fn verify(&self, secret: &str) -> Option<()> {
         let text = String::from_utf8(BASE64URL.decode(self.token.as_bytes()).ok()?).ok()?;
         let (key, encoding) = match text.strip_prefix("AWS4-HMAC-SHA256\n") {

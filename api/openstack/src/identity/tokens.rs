@@ -37,7 +37,7 @@ const METHODS: [(u8, &str); 5] = [
     (EC2, "ec2credential"),
 ];
 
-/// The origin for the catalog's URLs, unless the request wants no catalog.
+/// Returns the origin to use in the service catalog's URLs, or `None` if the query has `nocatalog`.
 pub(super) fn catalog_origin(mut query: Query, origin: &str) -> Result<Option<&str>> {
     let is_omitted = query.take("nocatalog").is_some();
     query.finish()?;
@@ -120,8 +120,8 @@ pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply 
     with_token(StatusCode::OK, text, &view(&os.state, &claims, scoped, &identity, catalog))
 }
 
-/// Checks that another logout can be recorded. When a user's list of logouts overflows, all of their logins
-/// end, and an API token, which may be read-only, must not cause that.
+/// Checks that the user's list of revoked sessions is less than half full. An overflow would end all of the
+/// user's sessions, which a caller with a possibly read-only API token must not be able to cause.
 fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
     let ended =
         os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|it| it.ended_sessions.values());

@@ -39,19 +39,20 @@ use crate::{
 
 /// Maximum wait for a replica. It is less than a client's timeout of a minute.
 const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
-/// Maximum wait after this node has taken over an operation. The lost node may also have served the volume,
-/// or still have it open.
+/// Maximum wait for a replica after this node has taken over the operation from a failed node. It is longer,
+/// because the failed node may also have served the volume, or may still have it open.
 const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(240);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 /// The layout that the copy of a volume must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Layout {
-    /// Any format, and it may omit zeros at the end.
+    /// The image may have any format, and may omit the volume's trailing zeros.
     Compact,
     /// Every byte of the volume.
     Raw,
-    /// The data of another copy of the volume in the same operation, so that the volume is read once.
+    /// Reuses the data of the given image, which the same operation copies from the same volume, so that the
+    /// volume is read only once.
     Like(ImageId),
 }
 
@@ -60,7 +61,8 @@ pub(crate) struct VolumeCopy {
     volume: ResourceId,
     pub(crate) image: NewImage,
     layout: Layout,
-    /// The claim on the image, which all attempts share. The operation's epoch stops outdated attempts.
+    /// The pending state that reserves the image for this copy. All attempts use the same value; outdated
+    /// attempts are fenced by the operation's epoch instead.
     claim: Pending,
 }
 
@@ -70,19 +72,20 @@ impl VolumeCopy {
         Self { volume, image, layout, claim: claim(os) }
     }
 
-    /// Starts an operation with only this copy. On return the image is registered, and its contents are fixed.
+    /// Starts an operation that makes only this copy. Returns once the image is registered and later writes
+    /// to the volume cannot affect its contents.
     pub(crate) async fn start(self, os: &mut Os) -> Result<ImageId> {
         let name = self.image.annotations.display_name.clone().unwrap_or_default();
         let subject = volume::subject(self.volume);
         Steps::Images(vec![self]).start(os, subject, &name).await.map(ImageId)
     }
 
-    /// Takes a snapshot in the volume's replicas. If they cannot have one, it starts the copy.
+    /// Creates the image as a snapshot in the volume's replicas. If they cannot hold a snapshot, starts a full copy instead.
     pub(crate) async fn snapshot(self, os: &mut Os) -> Result<ImageId> {
         if self.try_snapshot(os).await? { Ok(self.image.id) } else { self.start(os).await }
     }
 
-    /// Registers the image as a snapshot in the volume's replicas. Returns false if they cannot have one.
+    /// Registers the image as a snapshot in the volume's replicas. Returns false if the replicas cannot hold a snapshot.
     pub(crate) async fn try_snapshot(&self, os: &mut Os) -> Result<bool> {
         let (volume, mut image) = (self.volume, self.image.clone());
         os.may(Action::ResourceManage, Scope::Project(self.image.project))?;
@@ -97,7 +100,8 @@ impl VolumeCopy {
         let Some(taken) = taken else { return Ok(false) };
         os.catch_up(0).await?;
         os.look(Access::Content, volume::subject(volume)).await?;
-        // The claim comes first, because it would overwrite the source that marks a clone's image.
+        // Apply the `Snapshot` change first. It sets the image's source, and would otherwise overwrite the
+        // source that identifies a clone's temporary image.
         image.changes.insert(0, ImageChange::Snapshot { volume, id: taken.id });
         register(os, image, Pending::InReplicas).await.map(|()| true)
     }
@@ -177,7 +181,7 @@ fn complete(os: &Os, id: ImageId) -> Result<&Image> {
     image.ok_or_else(|| Fault::conflict(format!("Snapshot {id} has failed or was deleted.")))
 }
 
-/// Copies whose images are registered.
+/// Volume copies in progress, whose images are registered but still need their data.
 pub(crate) struct Copying<'a> {
     copies: &'a [VolumeCopy],
     opened: Vec<(Transfer, Result<Data>)>,
@@ -194,7 +198,8 @@ impl<'a> Copying<'a> {
             let data = match copy.layout {
                 Layout::Like(_) => continue,
                 _ if !copy.is_resumed(run) => Ok(copy.read(os, run).await?),
-                // The client has its response, so an error becomes the image's status.
+                // For a resumed copy the client already has its response, so keep a read error to report it
+                // in the image's status.
                 _ if copy.awaits_data(os) => copy.read(os, run).await,
                 _ => continue,
             };
@@ -207,7 +212,7 @@ impl<'a> Copying<'a> {
             let registered = register(os, copy.image.clone(), copy.claim.clone()).await;
             if registered.is_err() && run.record().is_none() {
                 for earlier in &copies[..at] {
-                    // An image that cannot be deleted stays visible to its owner.
+                    // Ignore a failed cleanup: the image stays visible, so its owner can delete it.
                     let _ = super::delete(os, earlier.image.id).await;
                 }
             }

@@ -2,7 +2,7 @@
 //!
 //! A request first claims the image for its node (`saving`), so that only one of two uploads stores data under the image's id.
 //! A task then stores the data, and either completes the image or releases the claim, also if the client has gone. An upload
-//! is no operation, because only its client has the data.
+//! does not run as an operation, because only its client has the data.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -116,7 +116,7 @@ struct Hashes {
     sha512: digest::Context,
 }
 
-/// Stores the data of a claimed image on this node.
+/// Stores an image's data on this node, after the image has been reserved for the upload or copy.
 pub(super) struct Transfer {
     id: ImageId,
     claim: Pending,

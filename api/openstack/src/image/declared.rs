@@ -42,7 +42,7 @@ pub(super) const FORMATS: [Declared; 7] = [
         stored: ImageFormat::Iso,
         is_converted: false,
     },
-    // Let the second and third variants through, so that the image store can explain why it refuses them.
+    // Also accept the unsupported VMDK variants `COWD` and `# Disk`, so that the image store can explain why it refuses them.
     converted("vmdk", 0, &[b"KDMV", b"COWD", b"# Disk"]),
     // A fixed VHD has its magic number only at the end.
     converted("vhd", 0, &[]),
@@ -55,7 +55,7 @@ impl Declared {
         FORMATS.into_iter().find(|format| format.name == name)
     }
 
-    /// Passes the bytes through, and fails unless they start as this format does.
+    /// Passes the stream through, and fails unless it has this format's magic number.
     pub(super) async fn check(self, bytes: ByteStream) -> Result<ByteStream> {
         let needed =
             self.mark_at + self.marks.iter().map(|mark| mark.len()).max().unwrap_or(QCOW2_MAGIC.len());

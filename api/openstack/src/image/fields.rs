@@ -17,7 +17,7 @@ use crate::{Fault, Os, Result, input::typed};
 pub(super) const FIRMWARE: &str = "hw_firmware_type";
 /// Properties with these prefixes configure a VM in OpenStack.
 const EFFECTIVE: [&str; 4] = ["hw_", "img_", "trait:", "os_secure_boot"];
-/// The property values that a VM can actually have.
+/// The VM-configuring image properties that the platform supports, as pairs of key and value.
 const FULFILLED: [(&str, &str); 12] = [
     ("hw_cdrom_bus", "sata"),
     ("hw_disk_bus", "sata"),

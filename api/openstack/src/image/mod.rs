@@ -34,7 +34,7 @@ pub(super) use self::{
 };
 use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, hex, ok, time};
 
-/// Attributes that store what a client declared.
+/// Names of the attributes that store image fields as the client declared them.
 const DISK_FORMAT: &str = "disk_format";
 const CONTAINER_FORMAT: &str = "container_format";
 const HIDDEN: &str = "os_hidden";

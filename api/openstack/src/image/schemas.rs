@@ -39,7 +39,7 @@ fn image() -> Value {
     };
     let mut properties: Map<_, _> =
         FIELDS.iter().map(|(name, types)| ((*name).to_owned(), field(types))).collect();
-    // Horizon offers these formats.
+    // List the supported disk formats in the schema, from which Horizon takes the choices that it offers.
     let formats = FORMATS.into_iter().map(|format| Some(format.name)).chain([None]);
     properties["disk_format"]["enum"] = json!(formats.collect::<Vec<_>>());
     json!({ "name": "image", "properties": properties, "additionalProperties": { "type": "string" } })
@@ -69,8 +69,7 @@ pub(super) async fn show(_: Os, Id(name): Id) -> Reply {
     })
 }
 
-/// Returns the namespace schema. The client reads it before the list of namespaces, although that list is
-/// empty.
+/// Returns the schema of metadata namespaces, which python-glanceclient reads before it lists them.
 pub(super) async fn namespace(_: Os) -> Reply {
     ok(&json!({ "name": "namespace", "properties": { "namespace": { "type": "string" } } }))
 }

@@ -82,7 +82,7 @@ struct NewListener {
     description: Option<String>,
 }
 
-/// Returns the id of the platform's load balancer that has the new listener.
+/// Adds a listener to an Octavia load balancer, and returns the id of the platform load balancer that holds the listener.
 async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange) -> Result<ResourceId> {
     let edited = edit(os, first, |before, spec| {
         if before.group().iter().any(|it| it.port() == Some(port)) {

@@ -24,7 +24,7 @@ fn fixed() -> Value {
     json!({ "admin_state_up": true, "weight": 1, "backup": false, "monitor_address": null, "monitor_port": null, "tags": [] })
 }
 
-/// The address to which the router connects, and the id of its subnet.
+/// Returns the VM's address to which the router sends balanced traffic, and the id of that address's subnet.
 fn place(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
     let (network, address) = os.state.balanced_address(vm)?;
     Some((address, subnet_at(os, network, address)?.id.to_string()))

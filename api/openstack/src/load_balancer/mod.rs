@@ -1,8 +1,8 @@
 //! The core of Octavia v2 on the platform's load balancers.
 //!
 //! A platform load balancer has at most one listener, one pool and one health monitor. They and the members are [parts](parts) of its
-//! spec, with ids that follow from its own. Those that share a VIP port are one load balancer of Octavia, which has the id and the
-//! name of the oldest. Every change takes effect with its command, so nothing is ever `PENDING`.
+//! spec, with ids that follow from its own. Load balancers that share a VIP port form one Octavia load balancer, which
+//! has the id and the name of the oldest. Every change takes effect with its command, so nothing is ever `PENDING`.
 
 mod listener;
 mod member;
@@ -43,7 +43,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .merge(monitor::routes())
 }
 
-/// The fields that support only one value, with that value.
+/// The Octavia fields for which the platform supports only one value, each with that value.
 fn fixed() -> Value {
     json!({
         "admin_state_up": true,
@@ -164,8 +164,8 @@ impl NewBalancer {
                 return Err(Fault::bad_request("A load balancer needs vip_subnet_id or vip_network_id."));
             }
         };
-        // The address is certain to be in the chosen subnet only with a VIP port, or if the network has just
-        // one IPv4 subnet.
+        // Without an explicit `vip_address`, the allocated address is guaranteed to be in the requested subnet only if
+        // a VIP port is created (from format level 4 on), or if the network has just one IPv4 subnet.
         let is_certain = || {
             os.state.level >= Level::FOURTH
                 || os.state.subnets_of(network).filter(|it| it.range.is_ipv4()).count() == 1
@@ -237,7 +237,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let annotations = Texts { name: body.name, description: body.description, tags: body.tags }.change();
     let committed = commit(&mut os, Some(project), front, annotations).await;
     if let Some(port) = port.filter(|_| committed.is_err()) {
-        // A port that cannot be deleted stays visible to its owner.
+        // Ignore a failed cleanup: the port stays visible, so its owner can delete it.
         let _ = Ports::delete(&mut os, &port.to_string()).await;
     }
     let id = committed?;
@@ -260,8 +260,8 @@ async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
             "Load balancer {id} has a listener. Delete it first, or use cascade."
         )));
     }
-    // Delete the oldest last, so that the request can be repeated. Try a protected one first, so that nothing
-    // is deleted if it fails.
+    // Delete the oldest platform load balancer last, because it has the id that a retry would look up. But
+    // try a deletion-protected one first, so that its refusal leaves all of them intact.
     group.sort_by_key(|it| it.resource.is_protected);
     let ids: Vec<ResourceId> = group.into_iter().rev().map(|it| it.resource.id).collect();
     for id in ids {

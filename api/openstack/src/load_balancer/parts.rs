@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 pub(super) use crate::merged;
 use crate::{Envelope, Fault, Os, Query, Reply, Result, hex, input, time};
 
-/// The attribute of a listener or pool with the protocol that it was created with. All of them are relayed as TCP.
+/// Attribute that records the protocol that a listener or pool was created with. Every protocol is relayed as plain TCP.
 pub(super) const PROTOCOL: &str = "protocol";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Part {
         }
     }
 
-    /// Builds the annotation change that sets the given texts, skipping those that are `None`.
+    /// Builds the annotation change that sets this part's text fields, such as its name, skipping those that are `None`.
     pub(super) fn texts(self, texts: &[(&str, &Option<String>)]) -> Result<AnnotationChange> {
         texts.iter().try_fold(AnnotationChange::default(), |change, (field, text)| {
             text.iter().try_for_each(|text| input::check_length(field, text))?;
@@ -67,7 +67,7 @@ pub(super) fn all(os: &Os) -> impl Iterator<Item = Balancer<'_>> {
     os.resources().map(move |(resource, spec)| Balancer { os, resource, spec })
 }
 
-/// The load balancer whose part has this id.
+/// Finds the load balancer that owns the part (such as a listener or pool) with this id.
 pub(super) fn find<'a>(os: &'a Os, part: Part, id: &str) -> Result<Balancer<'a>> {
     all(os).find(|it| it.has(part) && it.id_of(part) == id).ok_or_else(|| Fault::not_found(part.noun(), id))
 }
@@ -143,8 +143,8 @@ impl<'a> Balancer<'a> {
         self.has(part).then(|| json!({ "id": self.id_of(part) })).into_iter().collect()
     }
 
-    /// The operating status, derived from the phases of the members' VMs. Only a member's own status includes
-    /// its health check.
+    /// Returns the operating status, derived from the phases of the member VMs. Health check results are
+    /// ignored here, and appear only in the status of an individual member.
     pub(super) fn operating_status(self) -> &'static str {
         let members = self.members();
         match members.iter().filter(|vm| vm.status.phase == VmPhase::Running).count() {
@@ -197,7 +197,8 @@ pub(super) fn reply_with_list(
     os.list(key, query, views, &[&common[..], own].concat())
 }
 
-/// Changes a load balancer's spec, and removes the attributes of the parts that it no longer has.
+/// Changes a load balancer's spec, and removes the stored attributes of any listener, pool, member or monitor
+/// that the change deletes.
 pub(super) async fn edit(
     os: &mut Os,
     id: ResourceId,

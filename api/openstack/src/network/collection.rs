@@ -30,8 +30,8 @@ const COMMON_FIELDS: [&str; 9] = [
     "revision_number",
 ];
 
-/// A Neutron collection. Bodies are the objects inside the envelope. Nova's proxy routes call these functions
-/// too.
+/// A Neutron collection, such as networks or ports. A `body` argument is the request's JSON without its
+/// wrapping key. Nova's proxy routes call these functions too.
 pub(crate) trait Collection: 'static {
     const PATH: &str;
     /// The JSON key of one object. A list's key adds an `s`.
@@ -177,7 +177,7 @@ impl Common {
         }
     }
 
-    /// Creates a resource from the body of its `/v1` route, without the name and the project.
+    /// Creates a resource through its `/v1` route. The given body omits the name and the project, which this method adds.
     pub(super) async fn create(
         &self,
         os: &mut Os,
@@ -217,7 +217,7 @@ pub(super) fn read_only(field: &str) -> Fault {
     Fault::bad_request(format!("Cannot update read-only attribute {field}."))
 }
 
-/// Refuses the first of these fields that requests something that the platform lacks.
+/// Takes pairs of a field name and whether the request uses that field in an unsupported way, and fails for the first such field.
 pub(super) fn refuse(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, is_requested)| *is_requested) {
         Some((field, _)) => Err(Fault::unsupported(&format!("This value of '{field}'"))),
@@ -242,7 +242,7 @@ pub(super) fn given(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-/// A list in a body, in which null is the empty list and absence is `None`.
+/// Deserialises an optional list field: `null` becomes an empty list, and an absent field is `None`.
 pub(super) fn items<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<T>>, D::Error> {

@@ -34,7 +34,7 @@ struct Body {
 }
 
 impl Body {
-    /// The port and its address for `/v1`, if the body names a port.
+    /// Converts the body's `port_id` and `fixed_ip_address` to their `/v1` form. Returns `None` if the body names no port.
     fn target(&self, os: &Os, external: ResourceId) -> Result<Option<Value>> {
         let fixed = given(self.fixed_ip_address.as_deref()).map(str::parse::<Ipv4Addr>).transpose();
         let fixed = fixed.map_err(|_| Fault::bad_request("'fixed_ip_address' is not an IPv4 address."))?;

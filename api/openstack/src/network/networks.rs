@@ -44,7 +44,7 @@ struct Body {
 }
 
 impl Body {
-    /// The external network that the provider attributes name. They must agree with it.
+    /// Finds the external network that the `provider:*` attributes name, and checks that their values match that network.
     fn provider(&self, os: &Os) -> Result<Option<ResourceId>> {
         let Some(name) = &self.physical_network else {
             let is_tunnel = self.network_type.as_deref().is_none_or(|it| it == "vxlan");
@@ -67,7 +67,7 @@ impl Body {
         Ok(Some(id))
     }
 
-    /// Builds the body for `/v1`. `external` is the network that this one is bridged to.
+    /// Builds the body for `/v1`. If the network is bridged, `external` is the external network that it is bridged to.
     fn for_v1(&self, os: &Os, external: Option<ResourceId>) -> Result<Value> {
         if self.is_external == Some(true) {
             let command = "scpctl external-network create public --range 203.0.113.0/24";

@@ -76,7 +76,7 @@ struct Body {
 }
 
 impl FixedIp {
-    /// The address, or the id of the subnet to allocate from.
+    /// Converts a `fixed_ips` entry to its `/v1` form: an IP address, or the id of the subnet to allocate one from.
     fn for_v1(&self, os: &Os, network: ResourceId) -> Result<String> {
         let subnet = given(self.subnet_id.as_deref()).map(|id| own_subnet(os, id)).transpose()?;
         let address = given(self.ip_address.as_deref()).map(str::parse::<IpAddr>).transpose();
@@ -98,7 +98,7 @@ impl FixedIp {
 }
 
 impl Body {
-    /// The settings for `/v1`. `now` is the port's view; null for a new port.
+    /// Builds the port's settings for `/v1`. `now` is the port's current Neutron view, or null for a new port.
     fn settings(&self, os: &Os, network: ResourceId, now: &Value) -> Result<Value> {
         let differs = |field: &str, text: &Option<String>| {
             text.as_deref().is_some_and(|text| text != now[field].as_str().unwrap_or_default())
@@ -128,7 +128,7 @@ impl Body {
         }))
     }
 
-    /// The attribute [`PAIRS_WITH_PREFIX`], if the body has pairs.
+    /// Builds the attribute [`PAIRS_WITH_PREFIX`], if the body has `allowed_address_pairs`.
     fn pair_attribute(&self) -> Option<(String, Option<String>)> {
         let written = self.allowed_address_pairs.as_ref()?.iter().filter(|it| it.ip_address.contains('/'));
         let single = written.filter_map(|it| it.ip_address.parse::<IpRange>().ok()?.single());
@@ -237,7 +237,7 @@ fn is_interface(id: &str) -> Fault {
         .of_type("ServicePortInUse")
 }
 
-/// Accepts an update of a gateway's port that changes nothing.
+/// Handles an update of a router interface's port. Such a port is read-only, so only an update that changes nothing succeeds.
 fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> {
     let router = os.resource::<Router>("Port", now["device_id"].as_str().unwrap_or_default())?.0;
     may_manage(os, router.project.unwrap_or_default())?;
@@ -278,7 +278,7 @@ impl Collection for Ports {
     ];
 
     fn views(os: &Os, query: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
-        // Clients look up the ports of one server, and wait for them.
+        // Filter by `device_id` before building the views, because clients poll for the ports of a single server.
         let devices = query.take_all("device_id");
         let may_match =
             |port: &Port| devices.is_empty() || port.vm.is_none_or(|vm| devices.contains(&vm.to_string()));
@@ -288,7 +288,7 @@ impl Collection for Ports {
             .map(|(it, port)| own_view(os, it, port));
         let mut views: Vec<Value> = interface_views(os).chain(own).collect();
         views.retain(|view| devices.is_empty() || devices.iter().any(|device| view["device_id"] == *device));
-        // Filters with the same key are alternatives.
+        // `fixed_ips` filters with the same key are combined with OR, and those with different keys with AND.
         let filters = query.take_all("fixed_ips");
         filters.iter().try_for_each(|filter| has_fixed_ip(&Value::Null, filter).map(drop))?;
         for key in ["ip_address=", "ip_address_substr=", "subnet_id="] {
@@ -339,8 +339,8 @@ impl Collection for Ports {
         let (annotations, groups) = (common.changes()?, body.groups(os).await?);
         let request = |os: &Os| {
             let mut change = json!({ "security_groups": groups, "settings": settings });
-            // Repeat the current addresses. Otherwise the port would get one in each address family whose
-            // subnet was added since.
+            // Pass the port's current addresses explicitly. Otherwise the update would allocate an address in
+            // any address family whose subnet was added after the port was created.
             if body.fixed_ips.is_none() && os.state.level >= Level::THIRD {
                 change["settings"]["fixed_ips"] = json!(os.resource::<Port>("Port", id)?.1.addresses);
             }

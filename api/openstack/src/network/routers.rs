@@ -185,7 +185,7 @@ fn interface_view(os: &Os, id: &str, subnet: ResourceId) -> Result<Value> {
     }))
 }
 
-/// The subnet of a port that is to become an interface.
+/// Checks that a port can become a router interface, and returns the ids of its subnet and of the port.
 fn subnet_of_port(os: &Os, id: &str) -> Result<(ResourceId, ResourceId)> {
     let (resource, port) = os.resource::<Port>("Port", id)?;
     let is_used = port.vm.is_some() || os.state.derived.resources.floating_of.contains_key(&resource.id);

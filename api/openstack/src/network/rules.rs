@@ -113,7 +113,7 @@ impl Body {
         }
     }
 
-    /// The rule for `/v1`, with the id of a remote group as it was given.
+    /// Converts the rule to its `/v1` form. `remote_group_id` is passed on without being resolved.
     fn for_v1(&self, description: String) -> Result<v1::GroupRule> {
         refuse(&[("remote_address_group_id", is_set(&self.remote_address_group_id))])?;
         let egress = match self.direction.as_deref() {
@@ -166,7 +166,7 @@ pub(super) fn rule_attributes(os: &Os, group: &Resource, id: ResourceId, rule: &
         "normalized_cidr": range,
         "remote_group_id": rule.peer.and_then(Source::group).map(|id| id.to_string()),
         "remote_address_group_id": null,
-        // A rule never changes, whatever happens to its group.
+        // Rules are immutable, so report a fixed time that does not change when the security group is updated.
         "updated_at": crate::time::seconds(group.created_at),
         "revision_number": 0,
     });
@@ -177,7 +177,7 @@ pub(super) fn rule_attributes(os: &Os, group: &Resource, id: ResourceId, rule: &
     view
 }
 
-/// The request that removes some rules of a stored group.
+/// Builds the `/v1` request that removes some rules from an existing security group.
 pub(super) fn without(
     os: &Os,
     id: ResourceId,

@@ -84,7 +84,7 @@ pub(crate) async fn ensure_default_group(os: &mut Os, project: ProjectId) -> Res
         "id": id.to_string(), "name": DEFAULT, "project": project.to_string(), "admits_members": group.admits_members,
     });
     let Err(fault) = os.run(V1::post("/v1/security-groups", &body)).await else { return Ok(id) };
-    // A concurrent request may have created and changed it.
+    // The creation can fail because a concurrent request has already created and changed the default group, so look it up again.
     os.refresh().await?;
     stored_default(os, project).ok_or(fault)
 }

@@ -64,7 +64,7 @@ fn missing(field: &str) -> Fault {
     Fault::bad_request(format!("Invalid input for {field}: it is required."))
 }
 
-/// Changes a volume that has one of the `statuses` at that moment.
+/// Changes a volume, provided that its current status is one of `statuses`.
 async fn change(
     os: &mut Os,
     id: &str,
@@ -135,8 +135,8 @@ struct Retype {
     migration_policy: Option<String>,
 }
 
-/// Changes a volume's type. Replicas are only added or removed and none has to move, so both migration
-/// policies are met.
+/// Changes a volume's type, which is its replica count. No existing replica has to move, so either value of
+/// `migration_policy` is satisfied.
 async fn retype(os: &mut Os, id: &str, body: Retype) -> Result<()> {
     if !matches!(body.migration_policy.as_deref(), None | Some("never" | "on-demand")) {
         return Err(Fault::bad_request("Invalid input for migration_policy: it is never or on-demand."));
@@ -149,7 +149,7 @@ async fn retype(os: &mut Os, id: &str, body: Retype) -> Result<()> {
 #[serde(deny_unknown_fields)]
 struct Attach {
     instance_uuid: String,
-    /// The requested device name. As in Nova it is only a wish: the attachment reports the name that the
+    /// The requested device name. As in Nova it is only a hint: the attachment reports the name that the
     /// guest assigns.
     #[serde(rename = "mountpoint")]
     _device: Option<String>,

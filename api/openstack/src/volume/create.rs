@@ -212,7 +212,8 @@ impl ClonePlan {
         reverted
     }
 
-    /// Gives the clone the data class of its source, and registers its image if it needs one.
+    /// Gives the clone the data class of its source volume. If the source's data must be copied, also
+    /// registers the temporary image that carries it.
     async fn begin(&self, os: &mut Os, run: &Run) -> Result<Option<(ImageId, Option<Copying<'_>>)>> {
         if let Some(class) = os.state.class_of_copy(self.source) {
             let set = SetDataClass { subject: subject(self.volume.id), class: Some(class) };

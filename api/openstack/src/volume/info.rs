@@ -74,7 +74,7 @@ async fn extra_specs(_: Os, Id(id): Id) -> Reply {
     ok(&json!({ "extra_specs": type_view(replicas_of(&id)?)["extra_specs"] }))
 }
 
-/// Lists the zones. A volume's replicas are spread over the city, whatever its zone.
+/// Lists the availability zones. A volume's zone does not affect placement: its replicas are spread over the whole city.
 async fn zones(os: Os) -> Reply {
     let is_available = os.state.nodes_up().any(|node| node.profile.compute.runs_vms());
     let names: BTreeSet<&str> =

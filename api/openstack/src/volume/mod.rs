@@ -29,7 +29,8 @@ use super::{
     zone,
 };
 
-/// Attributes of volumes. A snapshot has `BOOTABLE` and the image metadata of its volume.
+/// Names of the attributes stored in a volume's annotations. A snapshot inherits `BOOTABLE` and the image
+/// metadata from its volume.
 const BOOTABLE: &str = "bootable";
 const SNAPSHOT: &str = "snapshot_id";
 const SOURCE_VOLUME: &str = "source_volid";
@@ -109,12 +110,13 @@ fn must_be(os: &Os, resource: &Resource, volume: &Volume, wanted: &[&str]) -> Re
     if wanted.contains(&status) { Ok(()) } else { Err(Fault::bad_request(why())) }
 }
 
-/// The name that a Linux guest gives the volume: its own disk is `vda`, and the cloud-init seed `vdb`.
+/// Returns the volume's device name in a Linux guest. The root disk is `vda` and the cloud-init seed is
+/// `vdb`, so other volumes start at `vdc`.
 pub(super) fn device_of(state: &State, vm: VmId, volume: ResourceId) -> String {
     let mut further = state.disk_slots(vm).into_iter().zip('c'..='z');
     let letter = further.find(|(slot, _)| *slot == Some(volume)).map_or('a', |(_, letter)| letter);
     match state.compute.vms.get(&vm).map(|vm| vm.spec.hardware.disk_bus) {
-        // The cloud-init seed is not a SATA disk, so the letters are one lower.
+        // With SATA the cloud-init seed takes no disk letter, so additional volumes start at `sdb` instead of `sdc`.
         Some(DiskBus::Sata) => format!("/dev/sd{}", ('a'..letter).next_back().unwrap_or('a')),
         Some(DiskBus::Virtio) | None => format!("/dev/vd{letter}"),
     }
@@ -186,8 +188,8 @@ pub(super) fn view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
     view
 }
 
-/// Takes the parameters `all_tenants` and `project_id`. Returns `None` for every project that the caller
-/// sees.
+/// Returns the project to list, from the query parameters `all_tenants` and `project_id`. `None` means all
+/// projects that the caller may see.
 fn listed_project(os: &Os, query: &mut Query) -> Result<Option<ProjectId>> {
     let is_all = query.flag("all_tenants")?.unwrap_or_default();
     match query.take("project_id") {
@@ -196,7 +198,8 @@ fn listed_project(os: &Os, query: &mut Query) -> Result<Option<ProjectId>> {
     }
 }
 
-/// A list with Cinder's filters. It has the fields in `brief` unless its path ends in `detail`.
+/// Builds a list response with Cinder's filters. Items have only the fields in `brief`, unless the request's
+/// path ends in `detail`.
 fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, brief: &[&str]) -> Reply {
     const SORT_KEYS: [&str; 8] =
         ["id", "name", "display_name", "status", "size", "bootable", "created_at", "updated_at"];
@@ -295,7 +298,7 @@ pub(super) async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let copy = attribute(&os.state, resource, CLONE_IMAGE).and_then(|id| id.parse::<ImageId>().ok());
     images.extend(copy.filter(|id| os.state.compute.images.get(id).is_some_and(|it| !it.is_deleted)));
     let path = format!("/v1/volumes/{}", resource.id);
-    // Delete the volume first, so that the snapshots of a protected volume stay.
+    // Delete the volume before its snapshots, so that they remain if deletion protection refuses the request.
     os.run(V1::delete(path)).await?;
     for id in images {
         image::delete(&mut os, id).await?;

@@ -12,9 +12,9 @@ use crate::{
     v1::Problem,
 };
 
-/// Whether the caller may read a backup. One folder can hold backups of several projects. If the project is
-/// unknown, because it was deleted or belonged to a lost city, only administrators may, since they alone may
-/// read every project's data.
+/// Whether the caller may read a backup through a schedule of `project`. A folder can hold backups of several
+/// projects, so the backup must belong to that project. If the backup's project was deleted or belonged to a
+/// lost city, only administrators may read it, since they alone may read every project's data.
 pub(crate) fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
     match call.state.tenancy.projects.contains_key(&saved.project) {
         true => Some(saved.project) == project,
@@ -22,15 +22,16 @@ pub(crate) fn is_readable(call: &Call, project: Option<ProjectId>, saved: &Saved
     }
 }
 
-/// Refuses a restore into `project` that would take another project's data out of its policy, and lists an
-/// allowed one for that project.
+/// Refuses a restore into `project` if the backup contains data of another project with a stricter data
+/// policy. If the restore is allowed, records the copy for the projects that own the data.
 pub(crate) async fn keeps_policy(
     call: &Call,
     saved: &SavedVolume,
     project: ProjectId,
 ) -> Result<(), Problem> {
     let volume = Subject::Resource(ResourceKey { kind: Kind::Volume, id: saved.volume });
-    // A backup names no image. If its volume is gone or may have been reverted, any that its project has used counts.
+    // A backup does not record which image its data came from. If the volume is gone or may have been
+    // reverted, assume that it could be any image that the project has used.
     let is_same = call.state.project_of(volume) == Some(saved.project)
         && call.state.spec_of::<Volume>(saved.volume).is_some_and(|it| it.reverts == 0 && it.image.is_none());
     let source = if is_same { volume } else { Subject::Project(saved.project) };
@@ -56,11 +57,12 @@ pub(crate) fn fits_image(saved: &SavedVolume) -> Result<(), Problem> {
 
 pub(crate) struct Found {
     pub backup: SavedVolume,
-    /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
+    /// All backups that were taken at the same instant as `backup`, including `backup` itself. Empty if it
+    /// was not part of such a set.
     pub set: Vec<SavedVolume>,
 }
 
-/// Finds a backup in order to read it, which is audited.
+/// Finds a backup that the caller wants to read, and records the access in the audit log.
 pub(crate) async fn find(call: &Call, reference: BackupReference) -> Result<Found, Problem> {
     let schedule = call.find_resource(Kind::BackupSchedule, &reference.schedule.to_string(), None)?;
     call.may(Action::ResourceManage, scope(schedule.project))?;

@@ -57,7 +57,8 @@ pub fn action_for(visibility: Visibility) -> Action {
     }
 }
 
-/// The firmware that boots VMs from an image, and why they would not boot.
+/// Chooses an image's firmware from the requested and the detected one. Also returns the reason if VMs would
+/// not boot from the image.
 pub(crate) fn firmware(
     asked: Option<Firmware>,
     found: Option<Result<Firmware, String>>,
@@ -85,7 +86,8 @@ pub(crate) fn readable_volume(call: &Call, name: &str, project: Option<&str>) ->
     Ok(volume.id)
 }
 
-/// Refuses early what would be refused anyway, before gigabytes are sent. `apply` makes the final decision.
+/// Checks an image's residency, name and quota early, to avoid transferring gigabytes for an image that would
+/// be refused. The state machine makes the final decision.
 pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
     let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
@@ -103,30 +105,31 @@ pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
     Ok(())
 }
 
-/// Checks that the data may be on this node, which receives it first.
+/// Checks that the data residency policy allows the image on this node, which receives its data first.
 pub fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
     refuse_here(ban, format!("image {}", about.name), node)
 }
 
-/// Checks that a volume's data may be on this node, including the data of its image, which a copy also
-/// contains.
+/// Checks that the data residency policy allows a volume's data on this node. This covers the volume's base
+/// image too, whose data a copy includes.
 pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban(&call.state, Holding::VolumeBackup(volume.id), node);
     refuse_here(ban, format!("a copy of volume {}", volume.name), node)
 }
 
-/// Refuses a snapshot or copy of a volume that would take another project's data out of its policy, and lists
-/// an allowed one for that project.
+/// Refuses a snapshot or copy of a volume into `project` if the volume contains data of another project with
+/// a stricter data policy. If the copy is allowed, records it for the projects that own the data.
 pub async fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
     let source = Unit::Replica(volume).subject();
     data_keeps_policy(call, source, project)?;
     call.list_copy(source, project).await
 }
 
-/// The check of [`copy_keeps_policy`], for a volume whose data comes from any object or project.
+/// Refuses to copy data from `source`, an object or a project, into `project` if the data's owner has a
+/// stricter policy. This is the check behind [`copy_keeps_policy`].
 pub(crate) fn data_keeps_policy(call: &Call, source: Subject, project: ProjectId) -> Result<(), Problem> {
     let Some(owner) = call.state.stricter_owner(source, project) else { return Ok(()) };
     let detail =

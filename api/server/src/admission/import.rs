@@ -1,4 +1,4 @@
-//! Checks that an import's connection exports no data without an audit record.
+//! Checks that a database connection opened for an import cannot export data without an audit record.
 
 use scp_cluster::Duplex;
 use scp_model::{Subject, command::Access};

@@ -26,8 +26,8 @@ pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
     })
 }
 
-/// Checks the permission to give a project a host name that it does not have. The project gets that name's
-/// visitors, and a certificate that they trust.
+/// Checks that the caller may assign a new host name to a project. This is sensitive, because the project
+/// receives that name's traffic and a trusted certificate for it.
 pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Problem> {
     let spec = match command {
         Command::CreateResource(it) => &it.spec,
@@ -38,7 +38,7 @@ pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Probl
     let mut hosts = routed.chain(Certificate::of(spec).map(|it| &it.host));
     let allowed = hosts.try_for_each(|host| may_take_host(call, host));
     if allowed.is_err() {
-        // Report first what an administrator could not do either.
+        // If the state would reject the command even for an administrator, report that instead of the missing permission.
         call.try_out(command.clone())?;
     }
     allowed

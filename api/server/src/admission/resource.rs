@@ -27,7 +27,7 @@ pub trait Served: Of + Clone + Send + Sync {
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View;
 
-    /// Adds what the state does not hold to the view of a single resource.
+    /// Completes the view of a single resource with information that is not in the replicated state.
     fn complete(
         _call: &Call,
         _resource: &Resource,
@@ -58,7 +58,7 @@ pub trait Served: Of + Clone + Send + Sync {
         self.changed(look, body, invalid)
     }
 
-    /// Whether the answer to a change waits for a volume's revert.
+    /// Whether the change reverts a volume, in which case the response waits for the revert.
     fn is_revert(_body: &Self::Change) -> bool {
         false
     }
@@ -81,14 +81,14 @@ pub trait Served: Of + Clone + Send + Sync {
     }
 }
 
-/// A kind that is created from the request alone.
+/// A resource kind whose spec can be built from the creation request alone.
 pub trait Made: Served {
     fn head(body: &Self::Create) -> NewResource<'_>;
 
     /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
 
-    /// Refuses a creation that would fail for a reason that the state does not hold.
+    /// Refuses a creation that would fail for a reason that cannot be seen in the replicated state.
     fn check_creation(&self, _call: &Call) -> impl Future<Output = Result<(), Problem>> + Send {
         async { Ok(()) }
     }
@@ -121,7 +121,7 @@ impl Look<'_> {
 /// The permissions needed to see and to change a kind.
 pub(crate) fn actions(kind: Kind) -> (Action, Action) {
     match (kind, kind.about().is_of_city) {
-        // Webhook URLs are secrets, and warnings name tenants' resources.
+        // Even reading alerts needs `AlertManage`, because webhook URLs are secrets, and warnings name tenants' resources.
         (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
         (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
         (_, true) => (Action::CityResourceRead, Action::CityResourceManage),

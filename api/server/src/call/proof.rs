@@ -39,9 +39,10 @@ impl Proof {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     Signature,
-    /// Like the full check, but a user who must still enable a second factor gets an identity without roles.
+    /// Used while enrolling a second factor. Like the full check, but a user who lacks a required second
+    /// factor is accepted, with an identity that has no roles.
     Enrolment,
-    /// Rechecks a credential that was verified when the stream began.
+    /// Rechecks the credential of a long-lived connection, which was fully verified when the connection was opened.
     Again,
 }
 

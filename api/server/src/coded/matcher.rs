@@ -24,8 +24,8 @@ const FILES: [&str; 9] = [
     include_str!("templates/placement.txt"),
     include_str!("templates/terms.txt"),
 ];
-/// Names of the template parameters whose values are themselves phrases with a template. The catalogue does
-/// not mark them.
+/// Names of the template parameters whose values are nested phrases, which are matched against the templates
+/// too. They are listed here because the message catalogue does not mark them.
 #[rustfmt::skip]
 const PHRASES: &[&str] = &[
     "classes", "domains", "error", "hosts", "images", "items", "keep", "owner", "projects", "service", "settings", "targets",
@@ -45,7 +45,7 @@ struct Template {
     letters: usize,
 }
 
-/// A parameter, and the fixed text after it.
+/// A template parameter, and the literal text that follows it.
 struct Slot {
     name: &'static str,
     is_phrase: bool,
@@ -168,7 +168,7 @@ impl Slot {
     }
 }
 
-/// Adds a sentence and its phrases to `coded`, as far as they have templates.
+/// Matches a sentence and its nested phrases against the templates, and adds each match to `coded`.
 pub(super) fn recognize<'a>(sentence: &'a str, coded: &mut BTreeMap<&'a str, CodedMessage>) {
     if sentence.len() > SENTENCE_BYTES_MAX {
         return;

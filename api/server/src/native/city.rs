@@ -54,7 +54,8 @@ impl NativeCity {
         self.streams.get(&node)
     }
 
-    /// The streams to try, in order. A stream that has ended fails immediately.
+    /// Returns the streams in the order in which to try them for a request. Closed streams need not be
+    /// skipped, because they fail immediately.
     fn in_turn(&self, ask: &Ask) -> impl Iterator<Item = &NativeClient> {
         let leader = if ask.is_write() { self.leader.get() } else { None };
         let leads = leader.and_then(|leader| self.of(leader));
@@ -155,7 +156,7 @@ mod tests {
         let (first, second) = (write(), write());
         city.ask(first.clone()).await.expect("the other node answers");
         assert_eq!(*heard.lock().expect("nobody panics"), [(NodeId(1), first.clone()), (NodeId(2), first)]);
-        // The reported leader is unavailable.
+        // Node 2 still names the dead node 1 as the leader, so the next write must fall back to node 2.
         nodes(&heard);
         city.ask(second.clone()).await.expect("the other node answers");
         assert_eq!(nodes(&heard), [2]);

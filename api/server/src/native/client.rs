@@ -63,8 +63,8 @@ impl Leader {
     }
 }
 
-/// One stream to one node, shared by any number of callers. Clones share the stream, which ends with the last
-/// of them.
+/// One stream to one node, shared by any number of callers. Clones share the stream, which closes when the
+/// last clone is dropped.
 #[derive(Clone)]
 pub struct NativeClient {
     asks: mpsc::Sender<Waiting>,
@@ -196,8 +196,9 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
                 }
             }
         }
-        // Wait for half as many requests as are in flight, because callers that are answered together send
-        // their next requests at about the same time.
+        // While a batch is in flight, hold the next one until it has half as many requests as are in flight,
+        // and at least `COMPANY`. Callers that were answered together send their next requests at about the
+        // same time, so the batch fills quickly.
         let travelling: usize = under_way.values().map(Vec::len).sum();
         let room = if next.len() < COMPANY.max(travelling / 2) { 1 } else { WINDOW };
         if next.is_empty() || under_way.len() >= room {
@@ -219,7 +220,7 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
             break;
         }
     }
-    // Waiting callers learn of the closure when their channel ends.
+    // Waiting callers need no explicit error: their reply channels close when this function returns.
     reading.abort();
     let _ = writer.shutdown().await;
 }

@@ -27,8 +27,8 @@ use crate::{
     v1::Problem,
 };
 
-/// A node that confirmed its state within this time authorises writes from its local state. The value covers
-/// three rounds of confirmation.
+/// A node authorises writes from its local state if that state was confirmed as current within this many
+/// milliseconds. The value spans three of the periodic confirmations.
 pub const FRESH_MS_MAX: u64 = 3_000;
 /// Maximum size of the first frame, which is read before the client is authenticated. It holds the token, and
 /// a watch's filter. The client also has only a limited time to send it.
@@ -107,7 +107,7 @@ impl Native {
 async fn serve_asks(session: Session, reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin) {
     let (answers, answered) = mpsc::channel(BATCHES_MAX);
     let session = Arc::new(session);
-    // When either half ends, the other is dropped too, along with the batches in progress.
+    // When either the reading or the writing half ends, drop the other half and the batches in progress.
     tokio::select! {
         () = ask(session, reader, answers) => {}
         () = answer(writer, answered) => {}
@@ -254,7 +254,7 @@ fn written(answer: Result<scp_model::Answer, scp_cluster::ClusterError>) -> Outc
 /// Scopes a request id to its user, so that nobody gets the response to another user's request.
 fn scoped(request: RequestId, identity: &Identity) -> RequestId {
     let user = identity.user().map(|user| user.0).unwrap_or_default();
-    // The input is short enough to fit in one block of the hash.
+    // This is cheap, because the input fits in a single block of the hash function.
     RequestId(crate::derived(request.0, &[b"native", user.as_bytes()]))
 }
 
@@ -293,8 +293,8 @@ fn delete(view: &View, request: RequestId, id: KeypairId) -> Result<(RequestId, 
     let command = Command::DeleteKeypair(DeleteKeypair { id });
     let found = view.state.tenancy.keypairs.get(&id);
     let Some(keypair) = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok()) else {
-        // A repeated deletion finds nothing to delete. If the state has a response to this request, propose
-        // it again to get that; otherwise report "not found".
+        // The keypair may be missing because this is a retry of a completed deletion. If the state knows the
+        // request id, propose the command again to get the stored response; otherwise report "not found".
         let carried_out = view.state.requests.get(&scoped(request, &view.identity)).is_some();
         return if carried_out { Ok((request, command)) } else { Err(not_found(id)) };
     };

@@ -8,7 +8,7 @@
 //! last, so the previous release runs the operation for as long as possible.
 //!
 //! The server does the installation by itself (`debian/upgrade`), and rolls back if the runner's requests stop arriving. So the runner
-//! keeps polling until it has given its verdict.
+//! keeps polling until it has told the server to keep the packages or roll back.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ fn all_are_up(call: &Call) -> Result<()> {
 
 pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value> {
     let request: CityUpgrade = workflow::open(run.call.cluster(), None, &work.parameters)?;
-    // A stage's checkpoint lists the servers that are left, and starts with its own.
+    // Resume from the checkpoint, if any. It lists the servers that remain to be upgraded, starting with the one in progress.
     let saved = run.record().and_then(|it| it.checkpoints.get(STAGE)).cloned();
     let mut is_started = saved.is_some();
     let mut left: Vec<NodeId> = match saved {
@@ -121,7 +121,8 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     Ok(outdated)
 }
 
-/// The services that do not work, and the server if it is down or cannot run VMs: an id and a description for each.
+/// Lists the current faults, each as an id and a description: every service that does not work, and `node`
+/// itself if it is down or cannot run VMs.
 async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(String, String)>> {
     let (services, node) =
         (client.status().await?.services.unwrap_or_default(), client.get_node(node).await?);
@@ -144,7 +145,8 @@ async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(
     Ok(all)
 }
 
-/// The faults from before the latest installation, if that failed on this server. A successful operation keeps no checkpoints.
+/// If the most recent installation failed on `node`, returns the faults that already existed before it. A
+/// successful upgrade yields `None`, because it keeps no checkpoints.
 fn faults_before_failure(call: &Call, node: NodeId) -> Option<String> {
     let upgrades = call.state.operations.all().filter(|it| it.work.is_city_upgrade() && it.is_published);
     let saved = &upgrades.max_by_key(|it| it.epoch)?.checkpoints;
@@ -178,7 +180,7 @@ impl<'a> Server<'a> {
         self.run.call.cluster().call(self.id, UpgradePackages { operation, step }, limit).await
     }
 
-    /// Repeats a step until the server has finished its work.
+    /// Polls the server by resending `step` until the server has completed it.
     async fn settle(&self, step: Step) -> Result<Status> {
         until(&self.host, &self.node.name, &self.remedy(), || async {
             let status = match self.send(step, QUICK).await {
@@ -200,7 +202,8 @@ impl<'a> Server<'a> {
         .await
     }
 
-    /// Fails if the server was removed. It reads the local state, because two servers have no quorum while one restarts.
+    /// Fails if the server was removed from the city. Uses a stale read, because a city of two servers has no
+    /// quorum while one restarts.
     async fn check_membership(&self) -> scp_client::client::Result<()> {
         match self.run.call.cluster().read(Consistency::Stale).await {
             Ok(it) if !it.state.nodes.contains_key(&self.id) => {
@@ -220,7 +223,8 @@ impl<'a> Server<'a> {
             .remedy("remove the cause, and repeat the command. Without a mirror: scpctl upgrade --offline")
     }
 
-    /// Refuses to skip a server while the fault that failed its upgrade lasts: Debian's updates would break the next server too.
+    /// Fails if a fault from this server's last, failed upgrade persists. The upgrade must not move on in
+    /// that case, because the same Debian updates would break the next server too.
     async fn check_recovery(&self) -> Result<()> {
         let Some(known) = faults_before_failure(&self.run.call, self.id) else { return Ok(()) };
         let faults = faults(self.host.client().await?, &self.node.id).await?;
@@ -291,7 +295,7 @@ impl<'a> Server<'a> {
         .await
     }
 
-    /// Succeeds if the server keeps its new packages.
+    /// Installs and verifies the new packages. Fails if they are rolled back.
     async fn install(&self, known: &str, stale: &[String]) -> Result<()> {
         let (mut status, mut fault) = (self.settle(Step::Install).await?, self.host.checkpoint("fault"));
         if status.phase == Phase::Installed && fault.is_none() {
@@ -301,7 +305,8 @@ impl<'a> Server<'a> {
                 }
                 () = self.poll_while_installed() => None,
             };
-            // A replaced attempt fails here. The rollback may restart this runner, whose successor needs the cause.
+            // Save the fault before rolling back, because the rollback may restart this runner, and the next
+            // attempt needs the cause. Saving also fails, and so stops this attempt, if it has been replaced.
             if let Some(why) = &fault {
                 self.host.save("fault", why).await?;
             }
@@ -316,14 +321,15 @@ impl<'a> Server<'a> {
             _ => format!("the upgrade and its rollback have failed on {name}"),
         });
         error.why.extend(fault.into_iter().chain([status.message]).filter(|it| !it.is_empty()));
-        // Wait for the server, because failing the operation ends the drain only if the server is up.
+        // Wait for the server to come back before failing, because a failed operation ends the server's drain
+        // only if the server is up.
         error.why.extend(self.new_fault(known).await?.map(|it| format!("after the rollback, {it}")));
         Err(error
             .because("Debian's updates stay, and the servers before it stay upgraded")
             .remedy(self.remedy()))
     }
 
-    /// Returns the reason for a rollback, if there is one.
+    /// Checks the server and the services after the installation. Returns the reason to roll back, if there is one.
     async fn verify(&self, needs_reboot: bool, known: &str, stale: &[String]) -> Result<Option<String>> {
         let Self { host, node, .. } = self;
         if needs_reboot || host.checkpoint("boot").is_some() {

@@ -105,7 +105,7 @@ fn subject(volume: ResourceId) -> Subject {
     Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })
 }
 
-/// Records which volume of its project a private image was taken from.
+/// Returns the changes that record a private image's source volume, if that volume is in the same project.
 fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
     let (state, &CopySource::Volume(volume)) = (&call.state, &work.source) else { return Vec::new() };
     let is_wanted = work.visibility == Visibility::Private

@@ -29,10 +29,10 @@ use crate::{
     v1::Problem,
 };
 
-/// The checkpoint that follows the last snapshot.
+/// Name of the checkpoint that is saved once all snapshots have been taken.
 pub(crate) const READY: &str = "ready";
-/// The lease: an hour, in which a client can reboot and resume. It counts successful polls, because no client
-/// can renew without a quorum.
+/// Number of polls without a renewal after which the client's lease expires: an hour, enough for a client to reboot and
+/// resume. Only successful polls count, so that time without a quorum, when no client can renew, is excluded.
 const LEASE_POLLS: u64 = 3600 / POLL_INTERVAL.as_secs();
 /// Interval at which a transfer renews the lease. The lease outlasts several failed renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(300);
@@ -53,7 +53,8 @@ pub(super) async fn steps(run: &Run, work: &Workflow) -> Result<Value, Problem> 
             run.update(OperationUpdate::KeepSnapshot(id)).await?;
         }
         take_snapshots(run, record.id, &plan.volumes).await?;
-        // Commit the warnings first, for a client of another server. Like all notes, they are optional.
+        // Commit the snapshot warnings before the `READY` checkpoint, so that a client connected to another
+        // server sees them. Ignore a failure, because they are only informational.
         let report = run.live.borrow().report.clone();
         let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
         run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
@@ -80,7 +81,8 @@ pub(super) async fn steps(run: &Run, work: &Workflow) -> Result<Value, Problem> 
     .remedy("Repeat the export, with the same directory."))
 }
 
-/// Renews the lease while a snapshot's bytes flow. A transfer can outlast the login that its client renews with.
+/// Wraps a snapshot's byte stream so that it renews the download's lease while data flows. The client may be
+/// unable to renew the lease itself, because its login can expire during the transfer.
 pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: ByteStream) -> ByteStream {
     let owner = call.state.storage.volumes.get(&volume).and_then(|it| it.snapshot(id)).map(|it| it.owner);
     let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
@@ -98,7 +100,8 @@ pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: Byte
     }))
 }
 
-/// Takes one snapshot of the disks of each VM, and one of each other volume. A volume without one is read live.
+/// Takes one snapshot of all disks of each VM, and a separate one of each other volume. A volume that cannot
+/// be snapshotted is downloaded from its live data.
 async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]) -> Result<(), Problem> {
     let (state, mut groups) = (&run.call.state, BTreeMap::<Subject, Vec<ResourceId>>::new());
     let kept = state.export_snapshots(download);

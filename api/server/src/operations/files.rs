@@ -35,9 +35,10 @@ const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
 /// Free space needed, as a multiple of the file's size. A node stores the file twice, as chunks and in one
 /// piece, and as much again must stay free.
 const FREE_FACTOR: u64 = 4;
-/// The scheduler assigns replicas within this time, if any node can take one.
+/// How long to wait for the scheduler to assign a replica of a file. It does so within this time if any node can take one.
 const ASSIGNED_WITHIN: Duration = Duration::from_secs(3);
-/// The slowest replication rate that we wait for, in addition to [`COPY_STARTS_WITHIN_S`].
+/// The slowest replication rate allowed for. The timeout is the time to copy the file at this rate, plus
+/// [`COPY_STARTS_WITHIN_S`].
 const COPY_BYTES_A_SECOND: u64 = 5 << 20;
 const COPY_STARTS_WITHIN_S: u64 = 20;
 
@@ -68,7 +69,8 @@ pub(super) fn too_large(room_bytes: u64) -> String {
     format!("the server's system disk has room for a dump of only {}", scp_workflow::text::bytes(room_bytes))
 }
 
-/// Fails with [`Code::NoRoom`] if the city cannot work with a file of that size. `scpctl` then does the work itself.
+/// Fails with [`Code::NoRoom`] if the city cannot store a file of `size_bytes` for an operation. `scpctl`
+/// then runs the operation's steps on the client instead.
 pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -> Result<(), Problem> {
     let (state, shared) = (&call.state, &call.server.shared);
     let refused = |why: String| {
@@ -126,8 +128,8 @@ pub(crate) async fn store(
     Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
 }
 
-/// Waits for a file's second replica, if it will get one. Without it the operation still works, but does not
-/// survive the loss of this server.
+/// Waits until a file has a second replica, if one gets assigned. With only one replica the operation still
+/// works, but does not survive the loss of this server.
 pub(crate) async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
     let start = Instant::now();
     loop {

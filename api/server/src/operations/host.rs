@@ -1,4 +1,4 @@
-//! A runner as the host of a [workflow](scp_workflow): its requests go to this process's routes, with the operation's fence.
+//! Runs a [workflow](scp_workflow) in an operation's runner. Its requests go to this process's routes, fenced by the attempt's epoch.
 
 use std::{
     sync::{

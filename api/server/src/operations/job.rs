@@ -1,5 +1,5 @@
-//! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A dump can take over its client program, so the job gets
-//! only its own file and its own database or share.
+//! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A malicious dump can take over the
+//! database client, so the job gets only its own file and its own database or share.
 
 use std::{io, sync::OnceLock};
 
@@ -43,7 +43,7 @@ type Connection = BufReader<Box<dyn Duplex>>;
 
 enum Input {
     Stored(Box<Image>),
-    /// The length and the body of a request. It can be read once, from its start.
+    /// The length and stream of an HTTP request's body, which can be read only once, from its start.
     Uploaded(u64, Mutex<Option<ByteStream>>),
 }
 
@@ -63,7 +63,7 @@ struct Served<'a> {
     job: Job,
     database: Option<ResourceKey>,
     input: Option<Input>,
-    /// The output's id, and the command that records it once all of it is stored.
+    /// The id of the job's output file. The next field has the command that records the file once it is completely stored.
     output: OnceLock<ImageId>,
     stored: OnceLock<Command>,
     outcome: OnceLock<Outcome>,
@@ -255,8 +255,8 @@ impl Served<'_> {
 
     async fn connect(&self, mut connection: Connection) -> Result<()> {
         let key = self.database.ok_or_else(|| failed("it has no database"))?;
-        // This update fails if the runner has been replaced. Its job must then not connect, because it would
-        // empty the database that the new runner is loading.
+        // Commit a progress update to check that this runner has not been replaced. A replaced runner's job
+        // must not connect, because it would empty the database that the new runner is loading.
         let progress = self.run.live.borrow().progress;
         self.run.update(OperationUpdate::Progress(progress)).await?;
         let mut database = self.call.cluster().connect_database(key.id).await.map_err(Problem::from)?;

@@ -64,7 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The operation itself continues.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
 
-/// Whether the client waits for the result in its request. RFC 7240 defines the header.
+/// Whether the client wants to wait for the operation's result, according to its `Prefer` header (RFC 7240).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Prefer {
     Wait,
@@ -82,8 +82,8 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
     }
 }
 
-/// Executes an operation's work. A copy is marked as succeeded by its last command, a workflow when it
-/// returns.
+/// Executes an operation's work. An operation that copies data is marked as succeeded by its last command; a
+/// workflow is marked after its steps return.
 fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Problem>> {
     match work {
         Work::CopyImage(it) => Box::pin(copy_image::execute(run, it)),
@@ -92,7 +92,7 @@ fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Pro
     }
 }
 
-/// Starts an operation, unless an earlier try of this request did, and continues as [`join`].
+/// Starts an operation, unless an earlier attempt of the same request did, and then waits or responds as [`join`] does.
 pub async fn perform(
     call: &mut Call,
     id: OperationId,
@@ -107,8 +107,8 @@ pub async fn perform(
         return outcome.map(|()| None);
     }
     let known = call.state.operations.get(id);
-    // Restart a failed copy, but not a failed workflow, which may have had effects and no longer has its
-    // files.
+    // On a retried request, restart a failed copy operation. Do not restart a failed workflow, which may have
+    // had side effects and whose files have been deleted.
     let is_workflow = matches!(work, Work::Workflow(_));
     if known
         .is_some_and(|it| is_workflow || it.work == work && !matches!(it.phase, OperationPhase::Failed(_)))
@@ -128,8 +128,8 @@ pub async fn perform(
     join(call, id, prefer).await
 }
 
-/// Chooses the node that first runs an operation: this one, unless the work is about this node, or its data
-/// is not allowed here.
+/// Chooses an operation's initial runner. That is the local node, unless the operation acts on this node, or
+/// the data residency policy forbids its data here.
 fn first_runner(call: &Call, work: &Work) -> NodeId {
     let (state, here) = (&call.state, call.cluster().node());
     let suitable = state.nodes_up().filter(|it| matches!(work, Work::Workflow(_)) && state.may_run(work, it));
@@ -144,8 +144,8 @@ pub(crate) fn has_no_rival(call: &Call, id: OperationId, work: &Work) -> Result<
         .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)))
 }
 
-/// Returns `None` when the operation has succeeded, and the call's state shows its result. A client that does
-/// not wait gets a response.
+/// Waits until the operation has succeeded and `call.state` includes its result, and then returns `None`. If
+/// the client prefers not to wait, returns the response to send instead.
 pub(crate) async fn join(
     call: &mut Call,
     id: OperationId,

@@ -31,7 +31,7 @@ struct Parameters {
     protects: bool,
 }
 
-/// Whether a creation needs this operation. A repeat for a database that exists does not.
+/// Whether a creation request needs a restore operation. A retried request whose database already exists does not.
 pub(crate) fn is_needed(call: &Call, create: &CreateResource) -> bool {
     matches!(&create.spec, Spec::Database(it) if it.from.is_some())
         && call.state.level >= Level::FOURTH
@@ -48,7 +48,8 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
             return Err(Rejection::IdTaken { subject: database }.into());
         }
     } else {
-        // Leave a missing approval to the runner, whose refused command opens the request for it.
+        // Ignore a missing two-person approval in this dry run. The runner's real command is then refused,
+        // which opens the approval request.
         let refusal = call.try_out(Command::CreateResource(Box::new(create.clone()))).err();
         refusal.filter(|it| it.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
         let mut work = workflow::new(call, DATABASE_RESTORE_KIND, subject, create.name.clone());
@@ -71,7 +72,8 @@ pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
         run.say(format!("Created database {}.", work.name));
     }
     match await_start(run, database).await {
-        // A database that has served was restored, even if its user has deleted it since.
+        // Fail only if the operation is not published. Once it is, the database has served clients, so the
+        // restore succeeded even if the database was deleted since.
         Err(problem) if run.record().is_none_or(|it| !it.is_published) => Err(problem),
         Ok(()) | Err(_) => Ok(Value::Null),
     }

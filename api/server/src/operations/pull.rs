@@ -29,8 +29,8 @@ use crate::{
 
 /// Number of chunks fetched concurrently, which is enough to fill a 1 Gbit/s link to another country.
 const AHEAD: usize = 4;
-/// How long a copy waits for an unreachable city before giving up; it then resumes at the same chunk. This
-/// stays below the 15 minutes without data after which an operation fails.
+/// How long a copy waits for an unreachable city before giving up. If the city returns in time, the copy resumes at the
+/// same chunk. The value stays below the 15 minutes without data after which an operation fails.
 const OUTAGE_MAX: Duration = Duration::from_secs(14 * 60);
 /// Maximum attempts for a chunk that fails for any other reason.
 const ATTEMPTS: u32 = 5;
@@ -47,7 +47,7 @@ struct Source {
     headers: HeaderMap,
 }
 
-/// Imports an image of another city, and records its class in `origin`.
+/// Imports an image from another city, and records its data class in `origin`.
 pub(crate) async fn take(
     run: &Run,
     origin: &mut Origin,

@@ -1,6 +1,6 @@
 //! A runner's part in the [restart of a server](scp_workflow::restart).
 //!
-//! The server's boot id is saved before the first order to reboot. Each order names it, so a repeated or late order does nothing
+//! The server's boot id is saved before the first reboot request. Each request includes it, so a repeated or late one does nothing
 //! after the reboot. The server is back when it reports another id.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,7 +75,8 @@ pub(super) async fn reboot(
             };
             match again.await {
                 Ok(confirmed) => is_confirmed.store(confirmed, Ordering::Relaxed),
-                // Keep waiting after a refusal, because the earlier reboot request may have arrived.
+                // Keep waiting even if the repeated reboot request is refused, because the server may have
+                // received the first one.
                 Err(error) => return Ok(Err(error.why.into_iter().next().unwrap_or(error.what))),
             }
         }
@@ -90,13 +91,13 @@ async fn boot_id(run: &Run, node: NodeId) -> Result<String, Problem> {
 
 /// Requests a reboot, and returns whether the server confirmed it. The server may go down before it answers.
 async fn order(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
-    // A cancelled or replaced attempt fails here.
+    // This update fails if the attempt was cancelled or replaced, which keeps such an attempt from rebooting the server.
     run.update(OperationUpdate::Publish).await?;
     let Ok(reply) = run.call.cluster().call(node, request.clone(), QUICK).await else { return Ok(false) };
     reply.map_err(ClusterError::refused)?;
     run.say(scp_workflow::restart::ordered_note(name));
-    // Commit the note now, because a client on the rebooting server would miss the next periodic report. If
-    // this fails, that report has the note too.
+    // Commit the reboot message immediately, because a client connected to the rebooting server would miss
+    // the next periodic progress report. Ignore a failure, since that report includes the message too.
     let report = run.live.borrow().report.clone();
     let sealed = workflow::seal(run.call.cluster(), None, &report).await?;
     let _ = run.update(OperationUpdate::Report(sealed)).await;

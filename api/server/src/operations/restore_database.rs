@@ -33,8 +33,8 @@ use crate::{
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// A restore that is idle for this long reports what it waits for, so that its client's `--timeout` applies.
 const IDLE_REPORTED_AFTER: Duration = Duration::from_secs(20);
-/// Minimum time allowed for a recovery, since engines report no progress. As in a test restore, one second is
-/// added for each MiB of the database's disk.
+/// Base timeout for the engine's recovery. It is long because engines report no progress. As in a test
+/// restore, one second is added for each MiB of the database's disk.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 
 /// Records that this node stores files of the backup chain that started at `chain`, and returns their id.
@@ -63,7 +63,7 @@ async fn commit_step(run: &mut Run, database: ResourceId, step: DatabaseStep) ->
     run.commit(Command::StepDatabase(Box::new(StepDatabase { database, step }))).await
 }
 
-/// Starts a lost database from the files. It keeps its settings, and takes the version of the backup.
+/// Starts a lost database from the fetched backup files. It keeps its current settings, but takes the backup's engine version.
 pub async fn restore_in_place(
     run: &mut Run,
     database: ResourceId,
@@ -133,7 +133,8 @@ fn not_started(run: &Run, database: &Resource, why: &str) -> Problem {
             .reason(why)
             .remedy(remedy);
     }
-    // The member's remedy refers to the source database, and fetched files have none.
+    // Replace the remedy that the database member reported. It refers to a source database, which a restore
+    // from fetched files does not have.
     Problem::new(Code::Failed, format!("database {} did not start from its backup", database.name))
         .reason(why)
         .remedy("Remove the cause and repeat the restore, or choose another backup: scpctl backup list")

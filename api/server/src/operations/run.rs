@@ -24,7 +24,7 @@ use crate::{
 /// pauses only for a minute or two.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(900);
 
-/// Size limit of the notes. The rest of the record's report is for the result.
+/// Size limit for an operation's notes (messages for the user). It leaves room for the result in the stored report.
 const NOTES_BYTES_MAX: usize = 16 << 10;
 const MORE_NOTES: &str = "warning: further notes are left out";
 
@@ -103,19 +103,20 @@ impl Run {
         self.call.state.operations.get(self.fence?.operation).map(|it| &**it)
     }
 
-    /// A call whose commands are steps of the operation, as are those of its own [steps](Call::step).
+    /// Returns a `Call` whose commands count as steps of this operation. The same holds for its [sub-requests](Call::step).
     pub fn step(&self) -> Call {
         let mut step = self.call.step();
         step.fence = self.fence;
         step
     }
 
-    /// A step call for commands that [publish](Operation::is_published) the operation.
+    /// Like `step`, but the commands also [publish](Operation::is_published) the operation, after which a
+    /// failure does not undo it.
     pub fn publishing_step(&self) -> Call {
         self.step().publishing()
     }
 
-    /// Changes the record, if there is one. Fails if this attempt has been cancelled or replaced.
+    /// Updates the operation's record in the state, if it has one. Fails if this attempt has been cancelled or replaced.
     pub async fn update(&self, update: OperationUpdate) -> Result<(), Problem> {
         let Some((record, OperationFence { epoch, .. })) = self.record().zip(self.fence) else {
             return Ok(());
@@ -124,7 +125,7 @@ impl Run {
         propose(self.call.cluster(), &self.live, record.command(change)).await.map(drop)
     }
 
-    /// Adds a note for the user.
+    /// Adds a message for the user to the operation's report.
     pub fn say(&self, text: String) {
         self.live.send_modify(|live| {
             let notes = &mut live.report.notes;
@@ -157,8 +158,8 @@ impl Run {
     /// Commits the operation's last step, which also marks it as succeeded.
     pub(super) async fn finish(&mut self, command: Command) -> Result<(), Problem> {
         let fence = self.fence.map(|it| OperationFence { is_last: true, ..it });
-        // Delete the images only after a definite rejection. If the outcome is unknown, they may belong to a
-        // complete result.
+        // Delete the images only if the final command was definitely rejected. If its outcome is unknown, the
+        // operation may have succeeded and need them.
         let images = std::mem::take(&mut self.unrecorded);
         let sent = self.send(self.call.clone(), fence, command).await;
         if sent.as_ref().is_err_and(|problem| problem.status < 500) {

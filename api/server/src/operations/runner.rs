@@ -61,7 +61,8 @@ const CONCURRENT_MAX: usize = 8;
 
 pub(crate) struct Runners {
     places: Semaphore,
-    /// A separate limit for jobs, which can wait for a lock for hours and must not delay snapshots.
+    /// A separate concurrency limit for sandboxed jobs, such as dumps, which can wait for a lock for hours
+    /// and must not delay snapshots.
     pub(super) jobs: Semaphore,
     tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
     stop: CancellationToken,
@@ -110,7 +111,7 @@ async fn adopt_current(server: &Server) {
     }
 }
 
-/// Starts a task for each operation of this node that has none.
+/// Starts a runner task for each operation that is assigned to this node and has no task yet.
 pub(super) fn adopt(server: &Server, state: &State) {
     let runners = &server.shared.runners;
     for operation in state.operations.running_on(server.shared.cluster.node()) {
@@ -124,7 +125,8 @@ pub(super) fn adopt(server: &Server, state: &State) {
             Runner { server: server.clone(), operation, live }.run().await;
             sleep(POLL_INTERVAL).await;
             server.shared.runners.tasks().remove(&id);
-            // The operation may have been started again meanwhile.
+            // Check the assigned operations again, because this operation may have been restarted while its
+            // old task was still registered.
             adopt_current(&server).await;
         };
         tokio::spawn(stop.run_until_cancelled_owned(task).instrument(tracing::info_span!("operation", %id)));
@@ -133,7 +135,7 @@ pub(super) fn adopt(server: &Server, state: &State) {
 
 struct Runner {
     server: Server,
-    /// The record as of the last claim.
+    /// The operation's record as it was when this runner last claimed it.
     operation: Arc<Operation>,
     live: watch::Sender<Live>,
 }
@@ -160,8 +162,8 @@ impl Runner {
         }
     }
 
-    /// Whether an attempt is worth retrying. The lost node that ran the operation before may also have served
-    /// the source data, or still have a snapshot of it open.
+    /// Whether a failed attempt should be retried. A copy is retried only after a takeover, because the failed node
+    /// that ran it before may also have served the source data, or may still have a snapshot of it open.
     fn is_worth_retrying(&self, problem: &Problem) -> bool {
         if let Work::Workflow(_) = self.operation.work {
             return matches!(problem.status, 502 | 503) && self.operation.attempts < WORKFLOW_ATTEMPTS_MAX;
@@ -184,7 +186,7 @@ impl Runner {
         self.propose(OperationChange::Update { epoch, runner, update }).await
     }
 
-    /// Commits the notes if they differ from `committed`.
+    /// Commits the operation's report (its messages for the user) if it differs from `committed`.
     async fn report(&self, committed: &mut OperationReport) {
         let report = self.live.borrow().report.clone();
         if std::mem::replace(committed, report.clone()) != report
@@ -197,12 +199,12 @@ impl Runner {
     async fn fail(&self, mut problem: Problem) -> Option<()> {
         self.report(&mut OperationReport::default()).await;
         if json!(problem).to_string().len() > OPERATION_ERROR_BYTES_MAX {
-            // JSON needs up to six bytes for a character.
+            // Truncate to an eighth of the byte limit, because JSON escaping can take up to six bytes per character.
             let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
             problem = Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) };
         }
-        // A server without the city's secret cannot encrypt the error. It stores that reason instead, which
-        // holds no tenant data.
+        // Encryption fails on a server that lacks the city's secret. In that case store the encryption error
+        // instead, which contains no tenant data.
         let sealed = seal(self.cluster(), self.operation.work.project(), &problem).await;
         let error = OperationError::Step(sealed.unwrap_or_else(|locked| json!(locked).to_string()));
         let Operation { epoch, runner, .. } = *self.operation;

@@ -1,4 +1,5 @@
-//! The steps of a VM's snapshot. Each disk becomes an image, in its replicas or as a copy; the last command groups the images.
+//! The steps of a VM's snapshot. Each disk becomes an image, as a snapshot in its replicas or as a copy; the
+//! last command groups the images.
 
 use std::collections::BTreeMap;
 

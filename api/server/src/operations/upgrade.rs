@@ -13,7 +13,8 @@ pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
     run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
     let order: StepDatabase = open(run.call.cluster(), work.project, &work.parameters)?;
     let database = order.database.to_string();
-    // The same commit starts the upgrade and marks it in the record, so a later attempt never repeats it.
+    // Start the upgrade only once. The commit that starts it also sets `upgraded` in the operation's record,
+    // so a later attempt skips this step.
     if run.record().is_none_or(|it| it.upgraded.is_none()) {
         run.commit(Command::StepDatabase(Box::new(order))).await?;
     }

@@ -30,11 +30,11 @@ const UNLOCKED_WITHIN_S: u32 = 120;
 
 pub(crate) type Steps<'a> = BoxFuture<'a, Result<Value, Problem>>;
 
-/// The calls from operations to the routes, which are a layer above them.
+/// Callbacks through which operations reach the routes. Operations cannot import the routes, which are a higher layer.
 pub(crate) struct Handlers {
     /// The routes of `/v1`, without their middleware.
     pub(crate) v1: fn(&Server) -> Router,
-    /// The steps of a kind that is defined beside its route; `None` for other kinds.
+    /// Returns the steps of an operation kind that is implemented in a route's module; `None` for other kinds.
     pub(crate) steps: for<'a> fn(&'a mut Run, &'a Workflow) -> Option<Steps<'a>>,
 }
 
@@ -45,7 +45,8 @@ pub async fn seal(
     value: &(impl Serialize + Sync),
 ) -> Result<String, Problem> {
     let json = json!(value).to_string();
-    // Do not encrypt: work on a server has no tenant data, and must also run while the city is locked.
+    // Do not encrypt for an operation without a project, such as a server restart. It has no tenant data, and
+    // must also run while the encryption keys are unavailable.
     if project.is_none() {
         return Ok(json);
     }
@@ -188,7 +189,8 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
     Ok(Admitted { work, output_bytes })
 }
 
-/// Admits a request on a database. Also returns the size of its backups, as an estimate for its dump.
+/// Authorises and validates a workflow request for a database. Also returns the size of the database's
+/// backups, as an estimate of its dump's size.
 pub(super) fn on_database(
     call: &Call,
     kind: &str,

@@ -81,7 +81,7 @@ pub(crate) struct Prober<'a> {
     recency: Recency,
     /// Unresponsive nodes, whose replies are not awaited.
     silent: BTreeSet<NodeId>,
-    /// Nodes that are down and whose servers do not answer either.
+    /// Nodes that are marked down and whose machines are unreachable too, so that more than `scpd` has failed.
     lost: BTreeSet<NodeId>,
 }
 
@@ -160,7 +160,7 @@ impl<'a> Prober<'a> {
         let request = RunProbes { targets: targets.to_vec(), recency: self.recency };
         match timeout(limit, self.cluster.call(node, request, limit)).await {
             Ok(Ok(outcomes)) => Ok(outcomes),
-            // Release 0.3 refuses the request as unreadable.
+            // A node of release 0.3 cannot decode the probe request, which appears as an internal error.
             Ok(Err(ClusterError::Internal { .. })) if self.state.level < Level::FOURTH => {
                 Err(Outcome::Unsupported)
             }

@@ -76,7 +76,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     let keys: BTreeSet<ResourceKey> = databases.chain(shares).collect();
     let mut dependencies: Vec<Service> =
         keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
-    // An instance reaches its databases through its own node's proxy.
+    // Skip the probes of the databases' floating IPs, because an instance reaches its databases through its own node's proxy.
     for probes in dependencies.iter_mut().flat_map(|it| &mut it.probes) {
         probes.retain(|probe| !matches!(probe.1, Target::Entrance { .. }));
     }
@@ -104,7 +104,8 @@ fn application_probes(
         has_inner_tls: program.has_inner_tls,
         failure_status_min: if program.health.kind == HealthKind::Automatic { 500 } else { 400 },
     });
-    // Clients use a server's own address if there is no floating IP, or if a policy bars the node that has it.
+    // Probe the router that clients would use: the one at the floating IP. If there is no floating IP, or a
+    // policy bans the application from the node that holds it, use the instance's own node.
     let (mut node, mut address) = (instance.node, None);
     if let Some((_, floating)) = settings.address {
         let holder = state.apps.router_node.and_then(|node| state.nodes.get(&node));
@@ -119,7 +120,8 @@ fn application_probes(
     ])
 }
 
-/// Plans probes of all routers, while an outdated router could still reach an instance of a former release.
+/// Plans probes that check that every router has switched to the live release. Returns `None` once no
+/// instance of an earlier release remains for an outdated router to reach.
 pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
     let status = state.app(app).filter(|_| state.level >= Level::FOURTH)?.status;
     let live = status.live?;

@@ -37,8 +37,8 @@ pub(crate) enum Password {
 }
 
 impl Password {
-    /// Reads the message of a refused bind. Only for a correct password does Active Directory report that it has
-    /// expired (532) or was reset (773).
+    /// Classifies the error message of a refused bind. Active Directory reports "expired" (532) or "must be
+    /// reset" (773) only if the password was correct.
     fn of_refusal(message: &str) -> Self {
         let must_change = message.split(", ").any(|it| matches!(it, "data 532" | "data 773"));
         if must_change { Self::MustChange } else { Self::Refused }
@@ -107,7 +107,7 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
         };
         format!("no TLS connection to {url}: {error}. {advice}")
     })?;
-    // The task ends when the handle is dropped.
+    // The task that drives the connection ends when the `ldap` handle is dropped.
     tokio::spawn(connection.drive());
     Ok(ldap)
 }
@@ -180,8 +180,8 @@ impl Connection {
         Ok(this)
     }
 
-    /// Checks that the service account can read the search bases. Otherwise it would report everybody as
-    /// deleted.
+    /// Checks that the service account can read the search bases. If it could not, searches would find
+    /// nobody, and every user would appear to be deleted.
     pub(crate) async fn check_bases(&mut self) -> Result<(), String> {
         for base in [&self.base, &self.group_base] {
             let found = search(&mut self.ldap, base, Scope::Base, ANY, &["1.1"]).await;
@@ -312,9 +312,9 @@ impl Connection {
         self.unambiguous(groups, &seen).await
     }
 
-    /// Drops ambiguous groups. A `cn` need not be unique, so a group name counts only if the person is in all
-    /// groups of that name. If the name is mapped to a role, this is an error instead, because a person who
-    /// loses their last role also loses their API tokens.
+    /// Drops ambiguous group names. Several groups can have the same `cn`, so a name counts only if the
+    /// person is in all of them. If an ambiguous name is mapped to a role, fails instead of dropping it,
+    /// because losing their last role would delete the person's API tokens.
     async fn unambiguous(
         &mut self,
         mut groups: Vec<Entry>,

@@ -80,7 +80,7 @@ async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
     Ok((response.status(), serde_json::from_slice(&body).unwrap_or_default()))
 }
 
-/// The first of these members that is a string.
+/// Returns the first of the JSON fields in `names` whose value is a string.
 fn text<'a>(object: &'a Value, names: &[&str]) -> &'a str {
     names.iter().find_map(|name| object[*name].as_str()).unwrap_or_default()
 }
@@ -227,8 +227,8 @@ impl Issuer {
         if groups.is_empty() && !claims["_claim_names"]["groups"].is_null() {
             return Err("the person has too many groups for an ID token. Use app roles".into());
         }
-        // Do not identify Entra ID users by `sub`, which differs for each client. Entra's issuer contains the
-        // tenant.
+        // Identify Entra ID users by `oid`, because their `sub` differs for each OAuth client. The issuer
+        // prefix, which contains the Entra tenant, makes the subject unique.
         let issuer = text(&claims, &["iss"]);
         let id: &[&str] =
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
@@ -251,9 +251,9 @@ impl Issuer {
         Ok(())
     }
 
-    /// Fetches a new ID token, authenticated by TLS, and returns the person's current groups. Returns `None`
-    /// if the provider no longer vouches for the person. A new access token alone proves nothing, because
-    /// glewlwyd also issues one for a disabled person.
+    /// Uses the refresh token to fetch a new ID token, authenticated by TLS, and returns the person's current
+    /// groups. Returns `None` if the provider does not confirm the account. A new access token alone is not
+    /// enough, because the Glewlwyd provider also issues one for a disabled account.
     pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));

@@ -47,7 +47,7 @@ async fn commit(cluster: &dyn Cluster, actor: Actor, change: ChangeLogins) -> Re
     })?
 }
 
-/// Whether the user has the permissions that the account gives.
+/// Whether the city's user already has exactly the roles that the directory account maps to.
 fn has_same_roles(state: &State, provider: &Opened, account: &Account, user: &User) -> bool {
     let (city_roles, grants) = state.mapped_roles(&provider.link(account));
     user.city_roles == city_roles && user.grants == grants
@@ -109,8 +109,8 @@ pub(crate) async fn admit(
     Ok((current, user))
 }
 
-/// Fails if new LDAP settings would exclude all users, or one with an API token. The next recheck would delete
-/// the tokens, and correcting the settings would not restore them.
+/// Fails if new LDAP settings would exclude all users, or any user who has an API token. The next periodic
+/// LDAP check would delete their tokens, and correcting the settings would not restore them.
 pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Timestamp) -> Result<(), String> {
     let refusal = |name: &Name| {
         format!(
@@ -167,7 +167,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
             Ok(Some(account)) => update(state, &provider, &account, user.id),
             Ok(None) => Some(ChangeLogins::Leave { user: user.id, version: provider.settings.version }),
             Err(error) => {
-                // Continue after an unreadable account, but end the round if the connection is lost.
+                // Test the connection. If it still works, skip only this account; otherwise stop checking this directory's users.
                 connection.check_bases().await?;
                 outcome = Err(error);
                 None

@@ -40,7 +40,7 @@ fn confine(order: &mut Order) -> io::Result<()> {
     limit(Resource::Core, 0)?;
     // The CPU limit ends the child even if `scpd` is killed meanwhile.
     limit(Resource::Cpu, READ_WITHIN.as_secs())?;
-    // A developer's `scpd` has no privileges to give up.
+    // Isolate the process only when running as root. A developer's unprivileged `scpd` has no privileges to drop.
     if geteuid().is_root() {
         isolate(&std::mem::replace(&mut order.directory, "/".into()))?;
     }

@@ -63,8 +63,8 @@ impl Job {
                 let mut dumps = prepared.package.dumps();
                 let prepared = prepared.with_compose(before)?;
                 if prepared.is_composed() {
-                    // Do not offer SQL files that a service mounts as dumps: importing one would remove it
-                    // from the package.
+                    // If a service mounts an SQL file, do not offer that file as a dump to import, because
+                    // importing would remove it from the package.
                     let mounted = prepared.package.dumps();
                     dumps.retain(|it| !mounted.contains(it));
                 }

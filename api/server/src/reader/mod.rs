@@ -44,9 +44,10 @@ const RESULT_BYTES_MAX: u64 = 8 << 20;
 /// Starts this program with the argument [`COMMAND`].
 pub type Program = fn() -> io::Result<Command>;
 
-/// The shredder of staged uploads and readers' files. A node that has a [`Program`] must sweep it periodically.
+/// Returns the shredder, which overwrites and deletes staged uploads and the package readers' temporary
+/// files. A node that has a [`Program`] must run its sweep periodically.
 pub fn shredder(staging_dir: &Path) -> Shredder {
-    // A sweep destroys all files in the directory, so its name must not be that of an administrator's folder.
+    // Use a dedicated subdirectory whose name an administrator is unlikely to use, because a sweep destroys every file in it.
     Shredder(staging_dir.join("shredder"))
 }
 
@@ -55,9 +56,9 @@ struct Order {
     job: Job,
     /// Total size of a package's unpacked files.
     bytes_max: u64,
-    /// An empty directory: the child's root, and the place of its temporary files.
+    /// An empty directory that serves as the child process's root directory and holds its temporary files.
     directory: PathBuf,
-    /// Whether the temporary files stay for the shredder.
+    /// Whether to leave temporary files in place, so that the shredder can overwrite them before deleting them.
     #[serde(default)]
     keeps_files: bool,
 }

@@ -157,8 +157,8 @@ async fn conclude<'a>(
     };
     attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
-    // Read the state again, to include this login's own entries. A token's age counts from the state's time,
-    // which advances only with changes.
+    // Read the state again, to include the log entries that this login committed. A token's issue time is the
+    // state's time, which advances only with commits, so an older state would make the new token look old.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
     let is_same = |it: &User| {
         (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()

@@ -37,7 +37,8 @@ pub(crate) async fn annotate(
 ) -> Answer {
     let subject = find(&call, &kind, &name, query.project.as_deref())?;
     match subject {
-        // A project's annotations give its purpose and legal basis for the record of processing activities.
+        // A project's annotations need `DataClassManage`, because they state its purpose and legal basis for
+        // the GDPR record of processing activities.
         Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
         _ => call.may_annotate(subject)?,
     }

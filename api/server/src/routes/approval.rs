@@ -1,4 +1,4 @@
-//! Routes for the two-person rule. The state enforces it; a refusal opens the request that approvers decide here.
+//! Routes for the two-person rule. The state enforces it; a refused action opens an approval request, which is decided here.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ impl Call {
         self.cluster().now().max(self.state.time)
     }
 
-    /// Checks the two-person rule for a read that the log does not record.
+    /// Checks the two-person rule for a read that is not recorded in the audit log.
     pub async fn may_read(&self, access: Access, subject: Subject) -> Result<(), Problem> {
         let read = Command::RecordAccess(Box::new(RecordAccess { access, subject, abroad: None }));
         match self.state.approvals_of(self.actor(), &read, self.time()) {

@@ -135,7 +135,8 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
     })
 }
 
-/// The project that the query names, with its name; failing that, the deleted projects that had the name.
+/// Returns the id and name of the project that the query names. If no such project exists, returns the
+/// deleted projects that had that name.
 async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId, String)>, Problem> {
     let Some(text) = query.project.as_deref() else { return Ok(Vec::new()) };
     let unknown = match call.find_project(text) {
@@ -222,8 +223,8 @@ fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1
     }))
 }
 
-/// Returns the ranges of audit entries that all nodes lack, ignoring those from before the city's log was
-/// complete.
+/// Returns the ranges of audit entries that are missing on every node. Gaps before `complete_after`, the
+/// index from which the log is expected to be complete, are ignored.
 fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     let Some(after) = state.audit.complete_after.filter(|_| checks.len() == state.nodes.len()) else {
         return Vec::new();

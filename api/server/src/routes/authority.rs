@@ -78,7 +78,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
     call.ok(&view::theft::authority(&call.state))
 }
 
-/// Sends a request that needs the CA's key to one voter after the other.
+/// Sends a request that needs the CA's private key, trying each Raft voter in turn.
 pub(crate) async fn ask_a_voter<T, R>(call: &Call, request: R) -> Result<T, Problem>
 where
     R: Request<List = NodeRequest, Reply = Result<T, String>> + Clone,

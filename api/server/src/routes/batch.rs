@@ -40,8 +40,8 @@ pub(crate) struct Many {
 /// other.
 const LINES: &str = "application/x-ndjson";
 
-/// Number of changes that count as one request against the concurrency limit. Each needs a few KiB, and they
-/// share one body.
+/// Number of batched changes that count as one request against the concurrency limit. A change is cheaper
+/// than a request: it needs only a few KiB, and shares the batch's body.
 const CHANGES_A_PLACE: usize = 8;
 
 /// Make many changes at once. The response has one line for each.

@@ -132,7 +132,7 @@ fn admitted(
     project: Option<&str>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<(VmId, Admitted), Problem> {
-    // Readers can see the VM, so they may also learn that it has a console which they may not use.
+    // Look the VM up with the read permission only, so that a project reader gets "forbidden" instead of "not found".
     let vm: &Vm = call.find(Action::VmRead, vm, project)?;
     call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
     if vm.status.phase == VmPhase::Stopped {
@@ -268,7 +268,7 @@ pub(crate) async fn log(
     Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))
 }
 
-/// Returns a program's output unchanged.
+/// Builds an `application/octet-stream` response from untrusted output, such as a console log, without changing its bytes.
 pub(crate) fn text(call: &Call, bytes: Bytes) -> Response {
     let media = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),

@@ -79,8 +79,8 @@ pub(crate) async fn add_disk(
     call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
 }
 
-/// The disk that the node has to connect or create first; `None` if the device already exists, or the request
-/// is invalid.
+/// Returns the iSCSI LUN or LVM volume that the node must connect or create before formatting it. `None` for
+/// an existing local device, or an invalid request.
 fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     let is_lun = body.device.starts_with(Lun::SCHEME);
     invalid.check(body.device.is_empty() == body.lvm.is_some(), "device", "or lvm is needed, and not both");

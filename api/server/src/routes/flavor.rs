@@ -40,8 +40,8 @@ pub(crate) async fn show(call: Call, Path(flavor): Path<String>) -> Answer {
     call.one(Subject::Flavor(found.id), &view::flavor(&call.state, found))
 }
 
-/// Maximum number of vCPUs. libvirt starts no guest with more unless it has an IOMMU, which ours lack. The
-/// state accepts 288.
+/// Maximum number of vCPUs. libvirt requires an IOMMU for more, and our guests have none. The state machine's
+/// own limit of 288 is higher.
 pub(crate) const VCPUS_MAX: u64 = 255;
 
 /// Create a flavor.

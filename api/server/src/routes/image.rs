@@ -138,9 +138,10 @@ fn id_taken() -> Problem {
     Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.")
 }
 
-/// The image, with the reason why it would not boot if this node has its data.
+/// Builds the view of a newly stored image. If this node has the data and finds that it would not boot, the
+/// view includes the reason.
 async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
-    // Skip the boot check for an image of a volume, which may hold only data, as its owner knows.
+    // Skip the boot check for an image of a volume, which may be a data disk that is not meant to boot.
     let found = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
     let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found, call.state.level);
     Ok(v1::Image {
@@ -212,7 +213,8 @@ pub(crate) async fn conversion(
     Path(image): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    // The image does not exist yet, and only its uploader knows the id.
+    // Check permissions on the project, because the image does not exist yet. That suffices, since only the
+    // uploader knows the image's id.
     let project = call.project_for(Action::ImageManage, query.project.as_deref())?.id;
     if !call.allowed(Action::ImagePublish, Scope::Project(project)) {
         call.may(Action::ImageManage, Scope::Project(project))?;
@@ -253,8 +255,8 @@ pub(crate) async fn change_image(
     let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
     for text in &body.share_with {
         let project = project(text)?;
-        // The share stays pending unless the caller also manages that project's images: only its members may
-        // let its names resolve to another project's image.
+        // Sharing stays pending unless the caller also manages the receiving project's images. An accepted
+        // image can be found there by name, so that project must consent.
         let membership = match call.allowed(Action::ImageManage, Scope::Project(project)) {
             true => Membership::Accepted,
             false => image.settings.members.get(&project).copied().unwrap_or(Membership::Pending),

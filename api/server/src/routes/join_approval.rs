@@ -67,7 +67,7 @@ fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
         is_meant.then_some(ApproveJoin { token: token.id, node: applicant.node })
     };
     let mut tokens: Vec<&JoinToken> = call.state.join_tokens.values().filter(is_usable).collect();
-    // A server that tried several tokens repeats its join with the newest.
+    // If the server has tried several join tokens, approve the newest, which is the one that it retries with.
     tokens.sort_by_key(|token| token.created_at);
     let mut found: Vec<ApproveJoin> = tokens.into_iter().filter_map(approval).collect();
     let Some(newest) = found.pop() else {

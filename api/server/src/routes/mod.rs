@@ -82,7 +82,7 @@ pub(crate) fn steps<'a>(run: &'a mut Run, work: &'a Workflow) -> Option<Steps<'a
     }
 }
 
-/// Routes that execute many requests to the other routes.
+/// The batch routes, each of which executes many requests to the other routes.
 pub(crate) fn of_many() -> OpenApiRouter<Many> {
     OpenApiRouter::new().routes(routes!(batch::carry_out))
 }

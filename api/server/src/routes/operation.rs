@@ -21,7 +21,8 @@ use crate::{
     view::operation as view,
 };
 
-/// Whether the operation copies a public image for the caller, who as an operator has no role in its project.
+/// Whether the operation is the caller's own copy of a public image. This case is for operators, who have no
+/// role in the image's project.
 fn is_own_public_image(call: &Call, operation: &Operation) -> bool {
     view::is_own(call, operation)
         && matches!(&operation.work, Work::CopyImage(it) if call.allowed(Action::ImagePublish, Scope::Project(it.project)))
@@ -86,8 +87,8 @@ pub(crate) async fn start_operation(
         work.wait_s = query.wait_s.unwrap_or(0);
         workflow::attach_files(&call, &mut request, &mut work)?;
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
-        // Return the error only if no operation was recorded. One that failed immediately has the error in
-        // its record.
+        // Return the error only if no operation was created. An operation that failed immediately reports the
+        // error in its own record.
         if call.state.operations.get(id).is_none() {
             started?;
         }

@@ -62,7 +62,7 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
     call.ok(&v1::OutboundReport { checks })
 }
 
-/// The origins in the city's settings, each with its private CA.
+/// Lists the external servers (URL origins) that the city is configured to contact, each with its private CA, if any.
 fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     let settings = state.app_settings();
     let from = &settings.registries;
@@ -139,8 +139,8 @@ pub(super) fn changed_proxy(
     }
     let mut proxy = before.unwrap_or_default();
     let url = invalid.take("outbound_proxy.url", proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
-    // Drop the login when the URL changes, so that a caller cannot have a password that they do not know sent
-    // to their own server.
+    // Drop the stored credentials when the proxy's URL changes. Otherwise a caller could learn the password
+    // by pointing the URL at their own server.
     if url != proxy.url {
         (proxy.url, proxy.login) = (url, None);
     }
@@ -185,8 +185,8 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
     list.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(read).collect()
 }
 
-/// Validates the proxy's CA certificate; returns `None` for an empty text. It must not contain a key: every
-/// tenant can read it, and Squid stores the CA and its key in one file.
+/// Validates the proxy's CA certificate; returns `None` for an empty text. A private key is rejected, because every tenant can
+/// read this setting. Including one is an easy mistake, since Squid stores the certificate and key in one file.
 fn authority(pem: &str) -> Result<Option<String>, &'static str> {
     if pem.is_empty() {
         return Ok(None);

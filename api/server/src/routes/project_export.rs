@@ -213,7 +213,7 @@ pub(crate) async fn finish_export_download(
     call.no_content()
 }
 
-/// Removes snapshots that have no image from their volumes.
+/// Discards volume snapshots for which no image was created.
 pub(crate) async fn discard_snapshots(
     cluster: &dyn Cluster,
     snapshots: Vec<(ResourceId, ImageId)>,

@@ -21,9 +21,9 @@ use crate::{
     view,
 };
 
-/// How long the list waits for a server's mail queue. A hung server must not hold it up.
+/// Timeout for a server's report of its mail queue, so that a hung server does not delay the list of data locations.
 const MAIL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Data that the city's state does not record.
+/// Kinds of data whose location the state does not record, and which the list of data locations therefore omits.
 const NOT_LISTED: [&str; 2] =
     ["what root exported without a quorum", "what leaves through a VM, an application, a share or iSCSI"];
 
@@ -70,7 +70,7 @@ pub(crate) async fn set_data_rules(
     told(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
-/// Refuses to lower a project's class below that of a release that was installed from another city.
+/// Refuses to lower a project's highest data class below that of an application release that it installed from another city.
 fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) -> Result<(), Problem> {
     if highest >= call.state.class_of_project(project) {
         return Ok(());
@@ -79,7 +79,7 @@ fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) 
     for app in own.filter_map(|it| call.state.app(it.id)) {
         let templates = app.status.releases.values().map(|it| &it.template).chain([&app.spec.template]);
         for origin in templates.filter_map(|it| it.origin.as_deref()) {
-            // The installation has verified the signature.
+            // Skip the signature check, which was done when the release was installed.
             let Some(Said::Origin(entry)) = signed::unverified(&origin.document) else { continue };
             let class = entry.data_class.as_deref().and_then(|it| it.parse::<DataClass>().ok());
             if let Some(class) = class.filter(|it| *it > highest) {
@@ -233,7 +233,8 @@ pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controll
     call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
 }
 
-/// Finds the servers that have queued mail now. Also returns all that the list omits.
+/// Finds the servers that currently have queued mail. Also returns descriptions of the data that the list of
+/// data locations omits.
 async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders, Vec<String>) {
     let (mut holders, mut omitted) = (view::MailHolders::new(), Vec::from(NOT_LISTED.map(str::to_owned)));
     if query.at.is_some() || query.since.is_some() {

@@ -69,7 +69,8 @@ async fn of_cookie(server: &Server, parts: &mut Parts) -> Result<(Call, EndSessi
 pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts) -> Answer {
     let (call, end) = of_cookie(&server, &mut parts).await?;
     let cookie = session::cookie(&parts.headers).unwrap_or_default();
-    // An OpenID login sets an unmasked cookie, which the console's first request replaces.
+    // Mask the cookie with the browser's key if needed. An OpenID login can only set an unmasked cookie, so
+    // the console's first request replaces it here.
     let masked = session::masked(&parts.headers, cookie, call.state.level);
     let mut response = call.ok(&view(masked.as_deref().unwrap_or(cookie), end.expires_at))?;
     response.headers_mut().extend(masked.map(|it| (header::SET_COOKIE, session::set_cookie(&it))));

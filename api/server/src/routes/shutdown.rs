@@ -24,11 +24,12 @@ use crate::{
     view,
 };
 
-/// Timeout for the quorum and for each node. All steps together take less than a client's attempt.
+/// Timeout for reaching a quorum, and for each node's reply. It is short enough that all steps finish before
+/// the client's attempt times out.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A call that works without a quorum: it is authenticated against the current state if possible, and
-/// otherwise against this node's.
+/// A call that works without a quorum. It is authenticated against the current state if possible, and
+/// otherwise against this node's possibly stale copy.
 pub(crate) struct UrgentCall(Call);
 
 impl FromRequestParts<Server> for UrgentCall {

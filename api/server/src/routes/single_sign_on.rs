@@ -142,7 +142,7 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
     Ok(token::issue(&*server.shared.cluster, &login, TOKEN_LIFETIME_S_DEFAULT, Purpose::Session).0)
 }
 
-/// The id of the code and of the token that belong to a challenge.
+/// Derives from a command-line login's challenge the id that both its approval code and its access token have.
 fn id_of(challenge: &[u8]) -> Option<Uuid> {
     Some(Builder::from_random_bytes(*challenge.first_chunk()?).into_uuid())
 }

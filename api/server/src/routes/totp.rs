@@ -34,7 +34,7 @@ fn managed<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn offer_totp(call: Call, Path(user): Path<String>) -> Answer {
     let (user, secret) = (&managed(&call, &user)?.name, totp::new_secret());
-    // Names have no characters that a URI must escape.
+    // No percent-encoding is needed, because city and user names contain only URI-safe characters.
     let city = call.state.city.as_ref().map_or("city", |city| city.name.as_str());
     let uri = format!("otpauth://totp/{city}:{user}?secret={secret}&issuer={city}");
     call.ok(&v1::TotpOffer { secret, uri })
@@ -80,8 +80,8 @@ pub(crate) async fn enable_totp(
         SetTotp { user: user.id, secret: Some(valid(secret)), recovery_codes: recovery_codes.clone(), step };
     call.commit(Command::SetTotp(set)).await?;
     let user = call.made(call.state.tenancy.users.get(&user.id))?;
-    // Return the recovery codes only if they were stored: another attempt with the same `Idempotency-Key` may
-    // have won.
+    // Return these recovery codes only if they are the stored ones: a concurrent request with the same
+    // `Idempotency-Key` may have stored different codes first.
     let recovery_codes = if user.second_factor.recovery_codes == recovery_codes { codes } else { Vec::new() };
     call.one(Subject::User(user.id), &v1::User { recovery_codes, ..view::user(&call.state, user) })
 }

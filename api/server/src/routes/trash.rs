@@ -37,7 +37,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(protect_app))
 }
 
-/// Returns the command for a deletion: one that moves the subject to the trash, or else `for_good`.
+/// Returns the command that moves the object to the trash or, if the trash does not apply, the permanent deletion `for_good`.
 pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command) -> Command {
     let subject = scp_state::audit::subject_of(&for_good);
     let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
@@ -191,7 +191,8 @@ pub(crate) async fn restore_trash_entry(
     call.no_content()
 }
 
-/// Replaces a problem's remedy, because the general ones are about creating something.
+/// Replaces a problem's remedy with one that fits a restore from the trash, because the default remedies
+/// assume that an object is being created.
 fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
     let id = subject.id();
     if problem.code == Code::NameTaken.text() {

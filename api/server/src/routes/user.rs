@@ -236,8 +236,8 @@ pub(crate) async fn set_password(
     invalid.check(bounded, "current_password", "is too long");
     invalid.finish()?;
     if let Some(current) = body.current_password.filter(|_| own) {
-        // Somebody who has only stolen a token must not be able to guess the password either. The token is
-        // valid, so avoid 401, which would make clients log in again.
+        // Check the current password with throttling, so that a stolen token cannot be used to guess it.
+        // Report a wrong password as 403, because the token is valid and 401 would make clients log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
             true => Problem::new(Code::Forbidden, "the current password is wrong"),
             false => problem,

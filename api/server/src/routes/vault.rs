@@ -30,8 +30,8 @@ const DAY_S: u64 = 24 * 3600;
 const KEEP_S: u64 = 30 * DAY_S;
 /// Maximum retention, the same as that of the audit log.
 const KEEP_S_MAX: u64 = 400 * DAY_S;
-/// If a city has both a vault and a backup target here, the target is exported, unless its backups are older
-/// by this much.
+/// If this city hosts both a vault and a backup target for a partner, the export uses the target, unless its
+/// backups lag the vault's by more than this.
 const TARGET_BEHIND_MS_MAX: u64 = 2 * DAY_S * 1000;
 
 fn own(call: &Call, text: &str) -> Result<Name, Problem> {

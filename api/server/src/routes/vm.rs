@@ -94,7 +94,7 @@ pub(crate) async fn create(
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 
-/// The command for a request. Its labels go with the call's next commit.
+/// Builds the `CreateVm` command for a request, and stores the request's labels in `call` so that its next commit applies them.
 pub(super) fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, Problem> {
     let mut invalid = Invalid::default();
     let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
@@ -215,7 +215,7 @@ fn boot_volume(
     Some((attached, volume))
 }
 
-/// Returns the MAC of the VM's first port. The NIC with the VM's MAC is the guest's first.
+/// Returns the MAC of the first requested port, if it can serve as the VM's own MAC. That makes the port the guest's first NIC.
 fn mac_of_first_port(state: &State, vm: VmId, network: &VmNetwork) -> Option<[u8; 6]> {
     let NewPortId::Existing(port) = network.ports.first()?.id else { return None };
     let is_free = |mac: &[u8; 6]| state.derived.macs.get(mac).is_none_or(|owner| *owner == vm);

@@ -108,7 +108,8 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
     call.created(&v1::VmImported { vm: Some(vm), notes })
 }
 
-/// Starts the operation once its images would survive the loss of a server. Returns the call with a state that has the record.
+/// Starts the import operation after waiting for a second replica of each image, if it gets one, so that the
+/// images survive the loss of a server. Returns `call` with a state that includes the operation.
 async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Call, Problem> {
     let _place = upload_place(&call)?;
     let images: Vec<ImageId> = {
@@ -138,7 +139,7 @@ struct Import {
 #[derive(Serialize, Deserialize)]
 struct CloneSource {
     snapshot: SnapshotVm,
-    /// The source VM's volumes, in the order of the clone's.
+    /// The source VM's volumes, in the same order as the clone's volumes.
     volumes: Vec<ResourceId>,
 }
 
@@ -174,7 +175,8 @@ fn plan_clone(
     Ok(Some(CloneSource { snapshot, volumes: volumes().map(|(it, _)| it.id).collect() }))
 }
 
-/// Takes the snapshot, unless an earlier attempt has, and gives each new volume its image.
+/// Takes a snapshot of the clone's source VM, unless an earlier attempt has, and bases each new volume on the
+/// matching snapshot image.
 async fn use_snapshot(
     call: &mut Call,
     clone: VmId,
@@ -267,8 +269,8 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
 pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem> {
     let import = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
     let notes = steps(&mut run.step(), import).await?;
-    // Also record warnings as notes, because the client may be gone, and `scpctl operation show` prints no
-    // result.
+    // Also add the warnings to the operation's notes, which `scpctl operation show` prints. It does not print
+    // the result, and the original client may have disconnected.
     notes.iter().filter(|it| it.starts_with("warning")).for_each(|it| run.say(it.clone()));
     Ok(json!({ "notes": notes }))
 }
@@ -300,8 +302,8 @@ async fn create(call: &mut Call, vm: v1::VmCreate, volumes: &[NewVolume]) -> Res
     call.commit(Command::CreateVm(Box::new(command))).await
 }
 
-/// Releases the imported images. The VM works without this step, so a rejection is only a warning. The step
-/// is repeated if the city is unavailable.
+/// Makes the VM's encrypted volumes independent of the unencrypted images that were uploaded for the import, and deletes those
+/// images. The VM works without this step, so a rejection is only a warning. The step is retried if the city is unavailable.
 async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {

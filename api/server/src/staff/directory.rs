@@ -1,7 +1,7 @@
 //! Logins to staff-only sites through the city's [providers](crate::providers). They need no user and no quorum.
 //!
-//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token. Passes appear in URLs, so it is
-//! encrypted, with a key derived from the client secret.
+//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token. Signed
+//! logins appear in URLs, so the token is encrypted, with a key derived from the client secret.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -90,8 +90,8 @@ async fn exchange<T>(
     providers::limited(server, logged).await.map_err(refusal)
 }
 
-/// Rechecks a person with the directory. This is exempt from the limit on logins, which a departed user could
-/// exhaust to fake an outage. The router limits the number of rechecks.
+/// Asks the directory whether a logged-in person is still allowed. This bypasses the limit on concurrent logins, which a removed
+/// user could exhaust to fake an outage and stay logged in. The router limits the number of these checks instead.
 async fn rechecked<T>(
     provider: &Opened,
     work: impl Future<Output = Result<Option<T>, String>>,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub(super) struct Claims {
     pub signer: NodeId,
-    /// When this pass expires. For a ticket, that is earlier than the login's own expiry.
+    /// When this signed pass expires. A short-lived pass (a ticket) expires before the login that it carries.
     pub expires_at: Timestamp,
     pub login: Login,
 }

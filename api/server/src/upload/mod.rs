@@ -29,7 +29,7 @@ pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
         || *method == Method::POST && route == "/v1/packages"
 }
 
-/// Returns the bytes of an upload, and its permit among the node's uploads.
+/// Returns an upload's byte stream, and a permit that counts against the node's limit on concurrent uploads.
 pub(crate) fn receive(call: &Call, request: Request) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
     let length = content_length(&request)?;
     receive_within(call, request, length..=length)

@@ -8,7 +8,7 @@
 //! # Guarantees
 //! - The route gets each byte once, also if the requests overlap. No second copy is stored.
 //! - Only the credential of the first request continues an upload.
-//! - An upload without a client gives way when the node has no place for a new one.
+//! - An upload whose client has disconnected is evicted when the node needs its slot for a new one.
 //!
 //! # Caveats
 //! An upload is lost with its node. It also ends if its client leaves after the last byte, so that Ctrl-C creates nothing.
@@ -104,7 +104,8 @@ impl Sessions {
         self.with(id, headers, |session| session.status.borrow().upload)
     }
 
-    /// Replaces the upload's current request, and returns the route's response.
+    /// Continues an upload at `offset` with the body of `request`, replacing any earlier request. Returns the
+    /// upload route's response.
     pub(crate) async fn resume(&self, id: &str, offset: u64, request: Request) -> Result<Response, Problem> {
         let (head, body) = request.into_parts();
         let received = self.status(id, &head.headers)?.received_bytes;
@@ -192,7 +193,7 @@ impl Relay {
             self.status.send_modify(|it| it.interrupted_at = self.part.is_none().then(Instant::now));
         };
         let Part { body, reply, .. } = self.part?;
-        // The listener drains an unread body only if it is dropped before the response.
+        // Drop the body before replying, because the listener drains an unread body only if it was dropped before the response.
         drop(body);
         response.extensions_mut().insert(Resumable);
         reply.send(response).ok()

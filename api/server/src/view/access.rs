@@ -58,7 +58,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// A note about join approval for an upgraded city, shown until an administrator turns it on or off.
+/// Returns the `status` notice that tells an upgraded city about join approval. It is shown until an
+/// administrator turns that setting on or off.
 pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
     let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
     let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";

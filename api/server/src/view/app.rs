@@ -20,7 +20,8 @@ fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
     v1::Reference { id: id.to_string(), name: name.map_or_else(|| id.to_string(), ToString::to_string) }
 }
 
-/// The floating IP, or else the addresses of the servers that run a router.
+/// Returns the addresses at which clients reach applications: the router's floating IP, or else the addresses
+/// of the servers that run a router.
 pub fn router_addresses(state: &State) -> Vec<String> {
     match state.app_settings().address {
         Some((_, address)) => vec![address.to_string()],
@@ -173,7 +174,7 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
     }
 }
 
-/// Why a service does not work, although the application serves requests.
+/// Returns the reason if one of the application's services is failing while the application as a whole still serves requests.
 pub(super) fn degraded(app: AppRecord<'_>) -> Option<String> {
     app.status.web_of(app.status.live?).find_map(|(_, it)| match &it.run {
         InstanceRun::Degraded(why) => Some(why.clone()),

@@ -128,7 +128,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 /// Whether an application's problem has lasted long enough to be reported. One that has lost all of its
 /// healthy instances is reported immediately.
 fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
-    // A persistent application restarts for each release, while the router holds its requests.
+    // Allow a grace period for a recent rollout: a persistent application briefly has no instance during each
+    // release, while the router holds its requests.
     let is_young =
         |it: &&scp_model::app::status::Release| state.time.since_ms(it.waiting_since) < RECOVERED_WITHIN_MS;
     if app

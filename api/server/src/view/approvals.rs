@@ -51,7 +51,8 @@ pub(crate) fn approval(state: &State, number: u64, approval: &Approval, now: Tim
     }
 }
 
-/// Warns of actions that take effect without approvers, for the projects that `shows` accepts.
+/// Warns of actions that take effect without the approvals that the two-person rule requires, in the projects
+/// that `shows` accepts.
 fn warn_of_exceptions(
     state: &State,
     now: Timestamp,
@@ -84,7 +85,7 @@ fn warn_of_exceptions(
     }
 }
 
-/// Project warnings for a caller who sees no other warning.
+/// Returns the two-person rule's warnings for the projects that `shows` accepts, for a caller who may not see city-wide warnings.
 pub(crate) fn project_warnings(
     state: &State,
     now: Timestamp,

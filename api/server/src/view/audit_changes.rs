@@ -35,7 +35,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::ChangeLogins(it), _) => super::providers::changes(state, it),
         (Command::CreateApiToken(it), _) => api_token(state, it),
         (Command::ChangeResource(it), Some(AuditPrevious::Spec(before))) => {
-            // A spec is an object with one key, its kind.
+            // Unwrap the spec, which is serialised as a JSON object whose only key is its kind.
             let inner = |spec: Value| spec.as_object().and_then(|it| it.values().next().cloned());
             compared(&inner(json(before)).unwrap_or_default(), &inner(json(&it.spec)).unwrap_or_default())
         }
@@ -201,7 +201,7 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
         }
         return;
     }
-    // Digests and keys are arrays of bytes.
+    // Do not compare arrays of numbers item by item: they are the bytes of digests or keys, which must not be shown.
     let items = |value: &Value| value.as_array().filter(|items| !items.iter().any(Value::is_number)).cloned();
     if let Some((before, after)) = items(before).zip(items(after)) {
         let item = |value: &Value| shown(value).unwrap_or_else(|| "an item".into());
@@ -226,7 +226,7 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
 
 fn shown(value: &Value) -> Option<String> {
     let is_bytes = value.as_array().is_some_and(|items| items.iter().any(Value::is_number));
-    // The URL of a relay or a mirror is followed by the digest of its login.
+    // Show only the URL of a mail relay or a mirror, and strip the digest of its credentials that follows.
     let url = value.as_str().and_then(|text| text.split_once(&format!(" {DIGEST_PREFIX}")));
     Some(url.map_or_else(|| value.to_string(), |(url, _)| Value::from(url).to_string()))
         .filter(|text| !is_bytes && text.len() <= VALUE_BYTES_MAX && !text.contains(DIGEST_PREFIX))

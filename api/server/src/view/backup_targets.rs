@@ -24,7 +24,7 @@ use crate::{health::duration_ms, v1};
 
 /// How long the servers get to reach a newly added target, as in a rebuilt city, before a warning is raised.
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
-/// How long the warning about vanished backups is shown, which outlasts a weekend.
+/// How long to warn that backups have vanished from a target. It is long enough for the warning to be seen after a weekend.
 const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
 
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
@@ -156,7 +156,8 @@ impl TargetView<'_> {
         title(self.state, subject, self.names)
     }
 
-    /// Whether a repair has identified the broken snapshots, and none of them is the newest backup of a present item.
+    /// Whether the repository's damage affects only older backups: a repair has identified the broken
+    /// snapshots, and none of them is the newest backup of an existing item.
     fn is_damage_superseded(&self, key: &RepositoryKey) -> bool {
         let Some(history) = self.state.backup_history(key) else { return false };
         let (repository, status) = (history.repository, &history.repository.status);
@@ -167,7 +168,8 @@ impl TargetView<'_> {
             && newest.all(|it| !repository.is_broken(&it.snapshot))
     }
 
-    /// Why a run is incomplete even if all items of a repository are saved.
+    /// Describes a repository's damage or failed indexing, either of which makes a backup run incomplete even
+    /// if all items were saved.
     fn fault_of(&self, key: &RepositoryKey) -> Option<String> {
         let repository = self.state.backups.repositories.get(key)?;
         let (owner, task) = (self.title(key.owner()), RepositoryTask::Index);
@@ -191,8 +193,8 @@ impl TargetView<'_> {
         let skipped = self.state.skipped_by_backups(self.name, self.now);
         let mut keys = self.state.repositories_of(self.name);
         let faults: Vec<String> = keys.iter().filter_map(|key| self.fault_of(key)).collect();
-        // Once no requested item is left, each repository that awaits its listing or repair counts as one
-        // pending item.
+        // Once all requested backups are done, count each repository that still has to be indexed or repaired
+        // as one pending item.
         let requested = count(|it| it.is_requested);
         keys.retain(|key| requested == 0 && self.state.awaits_maintenance(key, self.now));
         let unreached = keys.iter().filter(|key| self.state.backup_worker(key, self.now).is_none()).count();
@@ -247,8 +249,8 @@ impl TargetView<'_> {
         out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
     }
 
-    /// Warns of a target that no server can reach. One server that reaches it is enough, because a folder may
-    /// exist on only one.
+    /// Warns if no server can reach the backup target. A single server with access is enough, because a
+    /// folder target may exist on only one server.
     fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
         let is_reached = state.nodes_up().any(|it| target.is_reached_by(it.id));
@@ -265,7 +267,7 @@ impl TargetView<'_> {
         out.add_coded(code, &message, remedy).about(name).since(worst.map(|it| it.1));
     }
 
-    /// The message and the remedy for snapshots that lack data.
+    /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
     fn broken(&self, owner: &str, repository: &Repository) -> (Message, String) {
         let (name, broken) = (self.name, &repository.status.broken);
         let items = broken.keys().map(|id| match repository.catalog.get(id).map(|it| &it.backup.item) {
@@ -353,7 +355,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
     }
 }
 
-/// The remedy for lost volumes and databases in a city with a target.
+/// Returns the remedy for lost volumes and databases, if the city has a backup target.
 pub(super) fn remedy_for_loss(state: &State) -> Option<&'static str> {
     (!state.backups.targets.is_empty())
         .then_some("Restore all that is lost, with its settings: scpctl restore city")

@@ -55,7 +55,8 @@ pub(super) fn dns_server(it: &DnsUpdates) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Follows the chain from its leaf to a trusted CA, or to a root of its own.
+/// Returns the warnings found by following a certificate chain from its leaf to a trusted CA, or to a
+/// self-signed root in the chain.
 fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
     let encoded: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok).collect();
     let all: Vec<_> = encoded.iter().filter_map(|it| Some(parse_x509_certificate(it).ok()?.1)).collect();

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::health;
 
-/// How far the city's time may be ahead without a warning. It is the latest time that any node proposed, and
-/// clocks differ a little.
+/// How far the city's time may be ahead of the servers' clocks without a warning. Some lead is normal,
+/// because the city's time is the latest time that any node has proposed.
 const AHEAD_MS_MAX: u64 = 600_000;
 /// Maximum offset between two clocks that are both correct.
 const APART_MS_MAX: u64 = 30_000;
@@ -43,7 +43,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Warns that the clocks disagree. Until most have been compared, it is not known which one is wrong.
+/// Warns of each node whose clock differs from this node's. The warning blames neither, because the wrong
+/// clock can be identified only by comparing a majority of them.
 fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
     let clock = |id| match seen.contacts.get(id)? {
         Contact::Answers(Some(Standing { clock, .. })) => Some(*clock),

@@ -16,10 +16,10 @@ use super::{
 };
 use crate::health;
 
-/// Maximum time since a node last confirmed its state. A healthy node does so every second; the rest allows
-/// for a busy one.
+/// Maximum time since a node last confirmed that its state is current. A healthy node does so every second;
+/// the margin allows for a busy node.
 const CURRENT_MS_MAX: u64 = 15_000;
-/// The services that fail on a locked node because no volume opens.
+/// The services that are expected to fail on a node that lacks the encryption keys, because it cannot open volumes.
 const NEED_KEYS: [&str; 2] = ["iscsi", "shares"];
 
 pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warnings) {
@@ -44,7 +44,7 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
     }
 }
 
-/// Reports what keeps failing on a node, except the consequences of its being locked.
+/// Warns of what keeps failing on a node, except for failures caused by its lack of the encryption keys.
 fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &mut Warnings) {
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
@@ -82,8 +82,8 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
 fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
     let message = format!("{name} does not answer");
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
-    // Use the id of the `node_down` warning, which replaces this one when the city marks the node down a
-    // moment later.
+    // Give this warning the id of the `node_down` warning, so that both count as one issue when the node is
+    // marked down a moment later.
     out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
 }
 

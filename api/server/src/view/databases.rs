@@ -74,8 +74,8 @@ fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
     causes
 }
 
-/// Names the databases with recent diverged transactions. This is no warning, because an ordinary failover leaves
-/// unacknowledged ones.
+/// Returns status notes that name the databases with recent diverged transactions. They are not warnings,
+/// because an ordinary failover leaves unacknowledged transactions behind.
 pub(super) fn diverged_notes(state: &State, names: Names) -> Vec<String> {
     let is_recent = |it: &Aside| state.time.since_ms(it.at) < DIVERGED_SHOWN_FOR_MS;
     let diverged = state.each::<Database>().filter(|(resource, _)| {

@@ -15,12 +15,12 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings, named, plural},
 };
 
-/// Usage from which a disk is reported as nearly full. Guests' disks grow into their allocated size, so there
-/// must be time to react.
+/// Usage from which a disk is reported as nearly full. Guests' disks are thinly provisioned and keep growing,
+/// so the warning must leave time to react.
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// Usage at which a disk counts as full: the remainder can be gone at any moment.
 const FULL_PERCENT: u64 = 97;
-/// Time within which a new export gets a server.
+/// Time within which a new iSCSI export is expected to be served.
 const SERVED_WITHIN_MS: u64 = 60_000;
 
 fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -264,7 +264,7 @@ fn plural_copies(count: usize) -> String {
     if count == 1 { "1 copy".into() } else { format!("{count} copies") }
 }
 
-/// The current replicas on servers that are up.
+/// Classifies a volume by its up-to-date replicas on servers that are up.
 enum Copies {
     Some,
     None,

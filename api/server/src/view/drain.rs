@@ -29,7 +29,7 @@ pub(crate) fn drain_preview(
     let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));
     let restart = |vm: &&Vm| {
         let why = state.migration_target(vm).err()?;
-        // The reason may name other VMs.
+        // Filter the placement error through `names`, because it may name VMs that the caller may not see.
         let why = state.why_not_live(vm).unwrap_or_else(|| names.words(&why)).to_owned();
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };

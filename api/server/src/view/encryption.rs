@@ -33,9 +33,9 @@ pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> Encry
     }
 }
 
-/// Whether all of a volume's replicas are encrypted. A replica that has not reported its format may date from
-/// release 0.2. It must be new, and so encrypted, if the volume has no data yet or an older replica is
-/// encrypted, because conversions start only while all replicas are up.
+/// Whether all of a volume's replicas are encrypted. A replica that has not reported its format is either new, and so
+/// encrypted, or left from release 0.2. It counts as new if the volume has no data yet. It also does if an older
+/// replica is encrypted, because a conversion to encryption starts only while all replicas are up.
 fn has_only_encrypted_replicas(status: &VolumeStatus) -> bool {
     let is_encrypted = |it: &Replica| it.storage.format == Some(ReplicaFormat::Encrypted);
     let is_empty = status.contents == Contents::Untouched
@@ -50,7 +50,7 @@ pub(crate) fn of_database(state: &State, id: ResourceId, database: &Database) ->
     let mut members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.values());
     match database.encryption.is_on() {
         false => EncryptionState::Unencrypted,
-        // The database's secret is not wrapped yet.
+        // The conversion is incomplete until the database's secret has been encrypted with the project's key.
         true if database.encryption == Encryption::Converted => EncryptionState::Converting,
         true if members.all(|member| member.is_encrypted) => EncryptionState::Encrypted,
         true => EncryptionState::Converting,
@@ -102,7 +102,7 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
     }
 }
 
-/// The note in `status` for a city whose disks would reveal data if they were lost.
+/// Returns the `status` notice for a city with unencrypted data, which a lost or stolen disk would reveal.
 pub(super) fn note(state: &State) -> Option<&'static str> {
     [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
     let Some(dealing) = &state.keys.dealing else {
@@ -135,7 +135,8 @@ pub(super) fn note(state: &State) -> Option<&'static str> {
 /// Warns of a node that lacks the city's secret, or cannot use its share of the secret.
 pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, out: &mut Warnings) {
     let service = standing.failing_services.iter().find(|service| service.name == UNLOCK_SERVICE);
-    // Until some project has a key, a node that is still unlocking delays nothing, and needs no warning.
+    // Warn that a node is still unlocking the city's secret only if some project has a key. Until then,
+    // nothing needs that secret.
     if service.is_some() || (standing.keys.is_locked && !state.keys.projects.is_empty()) {
         let why =
             service.and_then(|it| it.error.as_deref()).unwrap_or("it is asking the others for their shares");

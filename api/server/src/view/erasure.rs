@@ -85,13 +85,14 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
     let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
     let past = state.residency.past_holdings.iter();
     let past = past.filter(|it| it.held.project == Some(id) && it.until >= record.started_at);
-    // Omit heads, which store nothing, and backups, whose entries end without a confirmed removal.
+    // Omit volume heads, which store no data, and backups, whose residency records end without confirmation
+    // that the data was removed.
     let past = past.filter(|it| {
         !matches!(it.holding, Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_))
     });
     let mut confirmed: BTreeMap<_, _> = past.map(|it| ((it.node, it.holding), it)).collect();
-    // Omit data that is still listed: an entry also ends, without a removal, when its server leaves the city
-    // or moves to another country.
+    // Do not count data as erased if it is still listed as a holding or an outside copy. A holding's record
+    // also ends, without any removal, when its server leaves the city or moves to another country.
     confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
     for copy in copies() {
         if let (CopyContent::Holding(holding), Some((node, _))) = (copy.content, copy.place.server()) {
@@ -177,7 +178,7 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     let left = held.filter_map(|((node, holding), held)| {
         let it = awaited(state, *node, holding.word(), &held.name);
         match holding {
-            // This backup is listed under its folder.
+            // Skip this backup, because the report already lists the backup folder that contains it.
             Holding::VolumeBackup(_) if record.removed_at.is_none() => None,
             Holding::Image(image)
                 if record.removed_at.is_some() && state.compute.images.contains_key(image) =>
@@ -188,7 +189,8 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
                     ..it
                 })
             }
-            // A server removes no image while it has an instance that the city does not know.
+            // A server deletes no images while it has an orphan (an instance unknown to the city), because
+            // the orphan may be using them.
             Holding::Image(_)
                 if state.nodes.get(node).is_some_and(|it| it.is_up() && !it.orphans.is_empty()) =>
             {
@@ -207,8 +209,8 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     left.collect()
 }
 
-/// Lists the logs that servers which are down may have. A server that is up removes them by itself. Every
-/// project counts, because a deleted load balancer leaves no trace in the state.
+/// Lists the logs of applications and load balancers that may remain on servers that are down; servers that are up delete them
+/// automatically. This applies to every project, because the state does not show whether it once had a load balancer.
 fn logs_on_down_servers(state: &State, record: &ProjectErasure) -> Vec<RemainingData> {
     let removed_by = record.started_at.plus_ms(LOGS_REMOVED_WITHIN_MS);
     let down = state
@@ -227,8 +229,8 @@ fn is_same_target(a: &OutsideCopy, b: &OutsideCopy) -> bool {
     matches!((&a.place, &b.place), (CopyPlace::Target { identity: a, .. }, CopyPlace::Target { identity: b, .. }) if a == b)
 }
 
-/// Describes a copy outside the servers, of the project's data or of the city's records from the project's
-/// lifetime.
+/// Describes a copy outside the city's servers that contains either the project's data or the city's records
+/// from the project's lifetime.
 fn outside(
     state: &State,
     id: ProjectId,
@@ -262,7 +264,7 @@ fn outside(
                 ..remaining(kind, &copy.name, place(copy), until)
             })
         }
-        // Skip the city's own backup: if it includes the project, the project has a separate entry.
+        // Skip the vault entry for the city as a whole: if that backup includes the project, the project has its own entry.
         CopyPlace::Vault { .. } if is_of_city => None,
         CopyPlace::Vault { name, until } => {
             let text =
@@ -303,7 +305,7 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     } else {
         "settings, user data, variables, commands of tasks"
     };
-    // Give no date, because none can be promised for an idle city, or for a server that is down.
+    // Give no expected removal date, because none can be promised for an idle city, or for a server that is down.
     let replaced = format!(
         "until {STATE_BACKUPS_KEPT} newer backups replace them: one on each day on which the server runs and the city changes"
     );

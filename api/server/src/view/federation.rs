@@ -15,7 +15,8 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings},
 };
 
-/// Warns of cut links to other cities. The leader keeps the links, and reports those that are cut.
+/// Warns of partner cities that are unreachable. The leader maintains the connections to them, and reports
+/// those that have failed.
 pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     for (city, _) in state.each::<Treaty>().filter(|(_, it)| it.has_new_authority).take(WARNINGS_EACH) {
         let city = &city.name;
@@ -77,7 +78,7 @@ pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
     }
 }
 
-/// The countries that the clauses name.
+/// The countries named in the clauses of a project's data policy.
 pub(crate) fn countries_in(rules: &DataRules) -> impl Iterator<Item = Country> {
     rules.policy.clauses.iter().flat_map(|clause| &clause.places).filter_map(|place| match place {
         Place::Country(country) => Some(*country),

@@ -163,8 +163,8 @@ fn primaries(state: &State, node: NodeId) -> u64 {
         as u64
 }
 
-/// Returns the node of the primary. During an election that is the former primary, which can be elected again
-/// unless it is down.
+/// Returns the node of a database's primary. During an election, returns the former primary's node unless it
+/// is down, because that member may be elected again.
 fn writer(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let is_candidate = |node: &NodeId| status.is_planned || is_up(*node);
     status.primary.or(status.former.filter(is_candidate))

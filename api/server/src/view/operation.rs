@@ -1,4 +1,4 @@
-//! Operations as the API shows them. Their stored errors are worded here.
+//! Operations as the API shows them. Also converts their stored errors to messages.
 
 use scp_model::{
     Actor, Subject,
@@ -22,8 +22,8 @@ pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
         || call.actor().without_address() == operation.actor.without_address()
 }
 
-/// Whether the caller may see an operation's texts that can quote database rows. A read-only token may not,
-/// even if it belongs to the same user.
+/// Whether the caller may see an operation's messages that can quote database rows. A read-only API token may
+/// not, even if its user started the operation.
 fn sees_data(call: &Call, operation: &Operation) -> bool {
     if operation.work.is_recovery() {
         return call.allowed(Action::BackupManage, Scope::City);
@@ -54,7 +54,7 @@ fn kind(work: &Work) -> &str {
     }
 }
 
-/// The action of an audit entry.
+/// Returns the verb that describes a change to an operation in the audit log.
 pub(super) fn verb(change: &OperationChange) -> &'static str {
     match change {
         OperationChange::Start { .. } => "start operation on",
@@ -118,7 +118,7 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
             // The error texts were written for the user who started the operation, who may be allowed to see
             // more than this caller.
             match is_own(call, operation) || matches!(call.names(), Names::Told) {
-                // The reason can quote a row.
+                // Hide the reason from callers who may not see the data, because it can quote a database row.
                 true => Problem { reason: problem.reason.filter(|_| sees_data(call, operation)), ..problem },
                 false => Problem {
                     detail: problem.title.clone(),
@@ -150,7 +150,8 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     }
     let object =
         |it: &Subject| v1::OperationObject { kind: it.kind().into(), id: it.id(), name: name(state, *it) };
-    // A step that fails after the publication can delete objects itself.
+    // For a failed operation, list only the created objects that still exist. Even if the operation is not
+    // undone, the failing step may have deleted some.
     let error = error(call, operation);
     let created = operation.created.iter().filter(|it| error.is_none() || state.name_of(**it).is_some());
     let created = created.map(object).collect();

@@ -1,4 +1,4 @@
-//! API views of the copies that the city no longer manages, and the warnings about them.
+//! API views of data copies outside the city's control, such as exports, and the warnings about them.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
     }
 }
 
-/// A sentence for each treaty and adequacy decision that transferred copies rely on, and that ends soon or has ended.
+/// Returns a warning for each treaty or GDPR adequacy decision that has ended or ends soon, if data was transferred on its basis.
 pub(crate) fn ending_transfers(
     state: &State,
     now: Timestamp,

@@ -1,4 +1,4 @@
-//! The audit log's descriptions of changes to directories and their users.
+//! The audit log's descriptions of changes to identity providers and their users.
 
 use scp_model::provider::ChangeLogins;
 use scp_state::State;

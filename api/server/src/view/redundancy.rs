@@ -15,7 +15,7 @@ use super::{
     warnings::{Warnings, named, plural},
 };
 
-/// The replicas of a new volume are placed within this time. It holds no data meanwhile.
+/// Grace period for placing a new volume's replicas. No warning is needed meanwhile, because the volume holds no data yet.
 const PLACED_WITHIN_MS: u64 = 60_000;
 
 fn current_replicas<'a>(state: &'a State, status: &'a VolumeStatus) -> impl Iterator<Item = NodeId> + 'a {
@@ -48,7 +48,7 @@ pub(super) fn fewest_replicas(state: &State) -> Option<usize> {
     volumes.chain(databases).min()
 }
 
-/// A note about data that its owner has chosen not to replicate.
+/// Returns the `status` notice about data whose owner has chosen not to replicate it.
 pub(super) fn note(state: &State, seen: &Seen) -> Option<String> {
     let volumes = state.each::<Volume>().filter(|(_, it)| it.replicas == 1).map(|(resource, _)| resource);
     let databases = state.each::<Database>().filter(|(_, it)| it.members == 1).map(|(resource, _)| resource);
@@ -73,7 +73,7 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         let is_new = status.contents == Contents::Untouched
             && state.time.since_ms(resource.created_at) < PLACED_WITHIN_MS;
         let wanted = usize::from(volume.replicas).min(state.nodes.len());
-        // A volume without any current replica has its own warning.
+        // Exclude volumes with no up-to-date replica at all, because they get a separate warning.
         let is_short = (1..wanted).contains(&current_replicas(state, status).count());
         (is_short && !is_new).then(|| (seen.names.of(&resource.name, resource.id), cause(state, status)))
     });
@@ -106,7 +106,7 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
     let few = state.each::<Database>().filter(|(resource, database)| {
         let wanted = usize::from(database.members).min(state.nodes.len());
         let status = state.storage.databases.get(&resource.id);
-        // A database that accepts no writes has its own warning.
+        // Exclude databases that accept no writes, because they get a separate warning.
         state.takes_writes(resource.id) && status.is_some_and(|it| current_members(state, it) < wanted)
     });
     let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();

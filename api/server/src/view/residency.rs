@@ -13,7 +13,8 @@ use scp_state::State;
 use super::{node_reference, project_reference};
 use crate::{health::count, v1};
 
-/// The kind of the entries for the logs of applications and load balancers, which are not holdings of the state.
+/// The `kind` of the data location entries for the logs of applications and load balancers. The state has no
+/// holdings for these logs.
 pub(super) const APP_LOGS: &str = "app_logs";
 const MAIL_QUEUE: &str = "mail_queue";
 
@@ -77,7 +78,7 @@ pub(crate) fn holdings(
     shows: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<v1::Holding> {
     let is_there = |held: &Held| held.since <= period.at && shows(held.project);
-    // Omit heads: a head's node also has the VM or a replica, and both are listed.
+    // Omit volume heads, because a head's node is already listed for the VM or for a replica.
     let is_told_alone = |holding: Holding| !matches!(holding, Holding::Unit(Unit::Head(_)));
     let present = state
         .residency
@@ -117,8 +118,8 @@ pub(crate) fn holdings(
     all
 }
 
-/// Lists the servers that may hold the logs of applications and load balancers: those that may serve them, and
-/// former servers until their erasure is confirmed. All other servers delete those logs.
+/// Lists the servers that may hold the logs of applications and load balancers: the servers allowed to serve
+/// their traffic, and removed servers until their erasure is confirmed. All other servers delete those logs.
 fn app_logs(
     state: &State,
     period: &Period,
@@ -139,7 +140,7 @@ fn app_logs(
             ..server.clone()
         }));
         for node in state.nodes.values() {
-            // Mail stays on a server that a policy has excluded, until it is delivered.
+            // Skip a server that the policy forbids, unless it still has queued mail, which stays there until it is delivered.
             let forbidden = state.forbids_transit(Subject::Resource(app.key()), node, state.time);
             if forbidden.is_some() && mail.get(&app.id).is_none_or(|it| !it.contains(&node.id)) {
                 continue;
@@ -155,7 +156,8 @@ fn app_logs(
                 ..entry(state, Holding::Log, &held, state.location(node), period.at)
             }));
         }
-        // The same servers may queue the application's mail, or hold its replicas.
+        // Every server that may hold the application's logs may also hold its queued mail or a replica of
+        // that mail, so list it for both.
         if app.key().kind == Kind::App && (state.app_settings().mail.is_some() || mail.contains_key(&app.id))
         {
             let mut logs = entries[first..].to_vec();
@@ -169,7 +171,8 @@ fn app_logs(
 /// Lists the logs and mail that a server has not removed because it is down or has left. A purged application
 /// leaves no trace in the state, so these entries have no owner, and every project sees them.
 fn leftovers(state: &State, listed: &[v1::Holding]) -> Vec<v1::Holding> {
-    // The city's first application or load balancer creates these settings.
+    // The first application or load balancer creates `AppSettings`, so without that resource there can be no
+    // leftover logs or mail.
     if state.resources_of(Kind::AppSettings).next().is_none() {
         return Vec::new();
     }
@@ -219,7 +222,7 @@ pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, Strin
     misplaced.into_iter().chain(ending).collect()
 }
 
-/// Warnings about data that will have to move soon, one sentence for each expiring decision.
+/// Returns one warning for each GDPR adequacy decision that expires soon and so requires data to move.
 pub(crate) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     let ending = state.ending_soon(now).into_iter();
     let ending = ending.map(|(location, affected)| {

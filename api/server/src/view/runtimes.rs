@@ -22,8 +22,8 @@ use super::{
 use crate::v1;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Time after which an update is overdue. A mirror may be unreachable for a night, and a restart waits for
-/// the next window.
+/// Time after which a runtime update is overdue. It allows for a package mirror being unreachable for a
+/// night, and for a restart waiting for the next maintenance window.
 const OVERDUE_MS: u64 = 3 * DAY_MS;
 /// Age at which a manually added runtime raises a warning, because nothing updates it.
 const ADDED_AGE_MAX_MS: u64 = 90 * DAY_MS;
@@ -33,13 +33,15 @@ struct Service<'a> {
     resource: &'a Resource,
     root: RootSpec,
     is_outdated: bool,
-    /// The service's restart with the newest revision has failed since the last request for updates.
+    /// Whether restarting the service on the newest revision of its root file system has failed since updates
+    /// were last requested.
     has_failed: bool,
     /// Why the service cannot be updated. Set only for databases.
     obstacle: Option<UpdateObstacle>,
 }
 
-/// Whether the live release has an earlier root and no instance, as during the rollout of a persistent application.
+/// Whether the live release uses an outdated root file system and has no instance, as happens while a
+/// persistent application restarts for an update.
 fn is_between_roots(state: &State, app: AppRecord<'_>) -> bool {
     let live = app.status.live.filter(|live| app.status.web_of(*live).next().is_none());
     live.and_then(|live| app.status.releases.get(&live)).is_some_and(|live| {
@@ -79,7 +81,7 @@ pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
         .map_or_else(|| root.recipe().is_some_and(|it| it.is_end_of_life(state.time)), |it| it.is_end_of_life)
 }
 
-/// Lists each language as installed on the servers, then each named root.
+/// Lists the runtimes: first each language as installed on the servers, then each named root file system.
 pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
     let own = Runtime::ALL.into_iter().filter(|it| *it != Runtime::Ruby).map(|runtime| {
         let nodes = state
@@ -144,7 +146,7 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     }
 }
 
-/// Lists the services' names, each with its root.
+/// Lists the services' names, each with the name of its root file system.
 fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<String> {
     let all = services.map(|it| format!("{} ({})", names.of(&it.resource.name, it.resource.id), it.root));
     Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())

@@ -1,4 +1,4 @@
-//! Standing notes about data without a backup outside the servers, and about a city without an alert address.
+//! Permanent `status` notices about data without a backup outside the servers, and about a city without an alert address.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +33,8 @@ pub(crate) fn without_outside_backup(
     data.filter(|it| is_visible(it.project) && !is_in_vault(state, it, now)).map(Resource::key).collect()
 }
 
-/// Whether a schedule's folder is outside the servers. A repository in an empty mount point is on that
-/// server's disk, even if other servers have mounted a NAS there.
+/// Whether a schedule's backup folder is on storage outside the servers. It is not if any server has the
+/// repository on its own disk, as happens when a NAS that other servers have mounted is not mounted there.
 fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> bool {
     let probes = plan::folder(state, schedule);
     let is_found = |place| probes.iter().any(|probe| folders.get(probe) == Some(&Outcome::Folder(place)));

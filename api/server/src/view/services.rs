@@ -65,7 +65,7 @@ pub(super) fn own_warnings(services: &[Checked]) -> Vec<v1::Warning> {
 
 /// Adds warnings for the problems that probes found and the state does not show.
 pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
-    // A full share comes first: its remedy also fixes the services that are down because of it.
+    // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.
     let shares = services.iter().filter_map(|it| Some((&it.service, it.usage?)));
     let filling = shares.filter(|(_, usage)| fullest(usage).0 >= NEARLY_FULL_PERCENT);
     filling.take(WARNINGS_EACH).for_each(|(share, usage)| warn_of_usage(share, &usage, names, out));

@@ -31,7 +31,7 @@ pub(crate) enum Quorum {
     Missed,
 }
 
-/// The viewpoint of a status report: which node sees the city, when and how.
+/// The inputs of a status report besides the state: what the responding node has observed, and what the caller may see.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
     /// The node that serves the request.
@@ -46,9 +46,9 @@ pub(crate) struct Seen {
     pub services: Vec<Checked>,
     /// The caller's volumes and databases that have no backup outside the servers.
     pub without_outside_backup: Vec<ResourceKey>,
-    /// Nodes that are down while their servers answer.
+    /// Nodes that are marked down although their machines are reachable, so that only `scpd` is not responding.
     pub servers_there: BTreeSet<NodeId>,
-    /// Servers that connected with a copy of another's identity.
+    /// Servers that were found to run from a cloned or outdated disk.
     pub copies: Vec<ServerCopy>,
     /// Live data that the nodes report about themselves.
     pub live: BTreeMap<NodeId, LiveNode>,
@@ -56,12 +56,13 @@ pub(crate) struct Seen {
     pub contacts: BTreeMap<NodeId, Contact>,
     /// Draining nodes, each with the units that fit on no other node.
     pub stuck_drains: Vec<(NodeId, Vec<Staying>)>,
-    /// A node, and a VM that would stay off if that node were lost.
+    /// A node whose loss the city could not absorb, and one of its VMs that would fit on no other node.
     pub without_spare_room: Option<(NodeId, VmId)>,
 }
 
 impl Seen {
-    /// Whether services' names may be shown. They always may for a tenant, who sees only their own services.
+    /// Whether the names of services may be shown. For a tenant they always may, because the status lists
+    /// only that tenant's own services.
     pub(super) fn service_names(&self) -> Names {
         if self.nodes_shown { self.names } else { Names::Told }
     }
@@ -72,13 +73,14 @@ impl Seen {
     }
 }
 
-/// Nodes that went down so recently that they keep their VMs if their servers still respond.
+/// Returns the down nodes that are still in their grace period, during which their VMs are not restarted
+/// elsewhere as long as the machine is reachable.
 pub(crate) fn in_grace(state: &State, now: Timestamp) -> Vec<NodeId> {
     let is_recent = |node: &&Node| grace_left_ms(node, now).is_some();
     state.nodes.values().filter(is_recent).map(|node| node.id).collect()
 }
 
-/// How much longer a node that is down keeps its VMs if its server still responds.
+/// Returns what is left of a down node's grace period, during which it keeps its VMs as long as the machine is reachable.
 pub(super) fn grace_left_ms(node: &Node, now: Timestamp) -> Option<u64> {
     match node.liveness {
         Liveness::Up => None,

@@ -155,7 +155,7 @@ fn permitted_nodes<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item
     state.nodes.values().filter(is_permitted)
 }
 
-/// Desired number of replicas of an image: three, or all nodes that may have it.
+/// Desired number of replicas of an image: three, or the number of permitted nodes if that is lower.
 fn replicas_wanted(state: &State, image: &Image) -> u64 {
     if let Some(status) = holding_volume(state, image) {
         return status.replicas.len().max(1) as u64;
@@ -171,7 +171,7 @@ fn replicas_possible(state: &State, image: &Image) -> u64 {
     usable.take(IMAGE_REPLICAS).count().max(1) as u64
 }
 
-/// The volume in whose replicas the image's data is.
+/// For an image that is a volume snapshot, returns the volume whose replicas store its data.
 fn holding_volume<'a>(state: &'a State, image: &Image) -> Option<&'a scp_model::volume::VolumeStatus> {
     state.storage.volumes.get(&image.source?.volume).filter(|_| image.is_in_replicas())
 }

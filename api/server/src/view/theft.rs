@@ -70,7 +70,7 @@ fn name(state: &State, resource: &Resource) -> String {
     project.map_or_else(|| resource.name.to_string(), |project| format!("{project}/{}", resource.name))
 }
 
-/// The steps for clients and partners that still trust the former CA.
+/// Returns the remediation steps for clients and partner cities that still trust the former CA.
 fn trust(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![
         step(
@@ -102,7 +102,7 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
     steps
 }
 
-/// The steps for the secrets that the state stores unencrypted.
+/// Returns the remediation steps for the secrets that the state stores unencrypted.
 fn logins(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![step(
         "password_hashes",
@@ -171,7 +171,7 @@ pub(super) fn old_keys_note(state: &State) -> Option<String> {
         .then(|| message::old_keys_remain().english())
 }
 
-/// A step that names all its objects; `None` if there are none.
+/// Builds a remediation step that lists all affected objects in `names`; `None` if there are none.
 fn old_key(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1::ExposureStep> {
     let what = format!("{what} with an old key: {}", names.join(", "));
     (!names.is_empty()).then(|| step(&format!("old_key_{code}"), what, remedy))
@@ -182,7 +182,8 @@ fn pinned(state: &State, kind: Kind) -> Vec<String> {
     all.filter(|it| state.keys.pinned.contains_key(&it.id)).map(|it| name(state, it)).collect()
 }
 
-/// The steps for data that a replaced recovery code opens, or a state from before encryption.
+/// Returns the remediation steps for data that can still be read with a replaced recovery code, or with a
+/// copy of the state from before encryption was enabled.
 fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let keys = &state.keys;
     let targets = state.backups.targets.iter().filter(|(_, it)| it.access.rotation < keys.rotation());
@@ -224,10 +225,10 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     steps.into_iter().flatten().collect()
 }
 
-/// The steps for secrets that a replaced recovery code opens.
+/// Returns the remediation steps for secrets that can still be decrypted with a replaced recovery code.
 fn secrets_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let Some(at) = state.keys.rotations.values().next_back() else { return Vec::new() };
-    // A restored TPM keeps the passphrase of its original, whose age is unknown.
+    // Always include restored TPMs: they keep the original's passphrase, which may predate the key rotation.
     let tpms = state.compute.vms.values().filter(|vm| {
         let tpm = &vm.control.stores.tpm;
         tpm.passphrase.is_some()

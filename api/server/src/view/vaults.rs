@@ -72,7 +72,7 @@ pub(crate) fn hosted(state: &State, city: &Name, vault: &HostedVault, now: Times
     }
 }
 
-/// A backup in a target, as a vault lists it.
+/// Describes a backup in a backup target in the format of a vault's listing.
 pub(crate) fn stored(object: ResourceId, at: Timestamp, keep_ms: u64, count: usize) -> StoredBackup {
     StoredBackup {
         record: Record { until: at.plus_ms(keep_ms), object, at, pieces: 0 },
@@ -101,7 +101,8 @@ pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) ->
     all
 }
 
-/// Adds a target's backups to the listing of the generations, which are older.
+/// Merges the backups from a backup target into a vault's listing. They are newer than the vault's own
+/// backups, so they become each object's newest entry.
 pub(crate) fn merge(listing: &mut Listing, newer: Vec<StoredBackup>) {
     for backup in newer {
         match listing.newest.iter_mut().find(|it| it.record.object == backup.record.object) {
@@ -111,8 +112,8 @@ pub(crate) fn merge(listing: &mut Listing, newer: Vec<StoredBackup>) {
     }
 }
 
-/// Builds the view of a vault's contents. `owner` is the state of the city whose backups they are, if that is
-/// this one.
+/// Builds the view of a vault's contents. `owner` is this city's state if the backups are its own, and `None`
+/// if they are a partner's.
 pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultContents {
     let backup = |&StoredBackup { record, stored_at, count }: &StoredBackup| {
         let find = |kind| owner?.resources.get(&ResourceKey { kind, id: record.object });
@@ -155,8 +156,8 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             let message = format!("the backup in {partner} failed, and {since}: {why}");
             let warning =
                 out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
-            // This is critical if the vault has no backup target yet: its backups from release 0.3 expire,
-            // and nothing replaces them.
+            // The failure is critical if the partner city has no backup target for us yet, because the
+            // vault's backups from release 0.3 expire and nothing replaces them.
             if vault.complete_at.is_some() && state.target_in(partner).is_none() {
                 warning.critical();
             }
@@ -178,8 +179,8 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
     }
 }
 
-/// Warns of projects that were backed up in the partner city and no longer may be, for example because a
-/// legal basis has ended.
+/// Warns of projects that have been backed up in the partner city but whose data is not allowed there any
+/// more, for example because a legal basis has ended.
 fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, out: &mut Warnings) {
     if state.vault_treaty(partner, now).is_err() {
         return;

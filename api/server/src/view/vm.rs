@@ -148,7 +148,7 @@ pub(crate) enum Names {
 }
 
 impl Names {
-    /// The name, or only the id if the caller may see no more.
+    /// Returns the object's name, or its id if the caller may not see names.
     pub(super) fn of(self, name: &Name, id: impl std::fmt::Display) -> String {
         match self {
             Self::Told => name.to_string(),
@@ -156,7 +156,8 @@ impl Names {
         }
     }
 
-    /// Filters a message about a tenant's object, which may name other objects of that tenant.
+    /// Returns a message about a tenant's object, or withholds it if the caller may not see names, because it
+    /// may name the tenant's other objects.
     pub(super) fn words(self, words: &str) -> &str {
         match self {
             Self::Told => words,
@@ -183,7 +184,7 @@ pub(crate) fn verdicts(from: &[NodeVerdict], names: Names) -> Vec<v1::NodeVerdic
 }
 
 pub(crate) fn explanation(from: &Explanation, names: Names) -> v1::Explanation {
-    // The sentences are free text, which may contain names.
+    // Withhold the summary and remedy from callers who may not see names, because these free texts may contain some.
     let (summary, remedy) = match names {
         Names::Told => (from.summary.clone(), from.remedy.clone()),
         Names::Withheld => (format!("VM {}: see the nodes", from.vm), None),

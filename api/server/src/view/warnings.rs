@@ -22,8 +22,8 @@ use crate::{health, v1};
 
 /// A VM that has waited this long for a node is worth a warning.
 const PENDING_MS_MAX: u64 = 30_000;
-/// Number of consecutive failed starts that raises a warning. A server that was just started may need
-/// several.
+/// Number of consecutive failed VM starts that raises a warning. On a freshly booted server, a start may need
+/// several attempts.
 const FAILURES_MIN: u32 = 3;
 /// Time within which a reboot is expected to finish. A server with much memory needs many minutes.
 const REBOOTED_WITHIN_MS: u64 = 15 * 60_000;
@@ -185,8 +185,8 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Returns the remedy for a node that is down. Removal cannot be undone, so it is mentioned only after a
-/// reboot would have ended, and with what it loses.
+/// Returns the remedy for a node that is down. Removing the node is irreversible, so that is suggested only
+/// once it has been down for longer than a reboot takes, together with the data that would be lost.
 fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     let name = &node.profile.name;
     let check = format!("Check the power and the cables of {name}, and start it; it rejoins automatically.");
@@ -250,7 +250,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
         out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
     }
-    // Compute that is switched off is intended, and needs no warning.
+    // Warn only of nodes that are unable to run VMs, not of those on which VMs were deliberately disabled.
     let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
     for node in state.nodes_up().filter(failed).take(WARNINGS_EACH) {
         let name = &node.profile.name;

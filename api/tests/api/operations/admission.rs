@@ -1,4 +1,4 @@
-//! Who may start and cancel an operation, and the refusals by which `scpctl` decides where a dump runs.
+//! Who may start and cancel an operation, and the errors that make `scpctl` process a dump on the client.
 
 use std::time::Duration;
 
@@ -66,7 +66,8 @@ async fn a_read_only_token_sees_its_users_operation_but_not_its_data_and_changes
     }
 }
 
-/// `scpctl db import --direct` sends an empty password.
+/// A running import must be reported before a wrong password, because `scpctl db import --direct` sends an
+/// empty password in its dry run.
 #[tokio::test(start_paused = true)]
 async fn a_dry_run_reports_a_running_import_and_otherwise_a_wrong_password() {
     let city = with_database().await;
@@ -83,7 +84,7 @@ async fn a_dry_run_reports_a_running_import_and_otherwise_a_wrong_password() {
     city.post("member", DRY_RUN, import(other)).await.ok();
 }
 
-/// At `no_room`, `scpctl` writes the dump itself.
+/// The error code matters: on `no_room`, `scpctl` falls back to writing the dump on the client.
 #[tokio::test(start_paused = true)]
 async fn an_export_that_is_too_large_for_the_server_ends_with_no_room_and_leaves_nothing() {
     let city = with_database().await;

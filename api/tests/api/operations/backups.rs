@@ -1,4 +1,4 @@
-//! A backup target in memory, and a stand-in for the scheduler and the node during fills.
+//! A backup target in memory, and a stand-in for the scheduler and the node while backups are restored.
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc};
 
@@ -35,7 +35,8 @@ const DISK: &[u8] = b"disk";
 /// The bytes that [`crate::apps::package`] uploads.
 const PACKAGE: &[u8] = b"code";
 
-/// A fake target. A snapshot is only its `settings.json`, stored among the cluster's images so that forks inherit it.
+/// A fake backup target. Each snapshot consists only of its `settings.json`, which is stored among the test
+/// cluster's images so that a forked cluster has it too.
 #[derive(Clone)]
 pub struct FakeRestores(pub Arc<TestCluster>);
 struct FakeBackup(Bytes);
@@ -98,7 +99,8 @@ pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
     cluster.reset(state);
 }
 
-/// Starts the restore of a lost volume from a vault, as the node that reads the vault would. It has no route.
+/// Starts the restore of a lost volume from a vault directly, as the node that reads the vault would, because
+/// no API route starts this operation.
 pub fn start_vault_restore(cluster: &TestCluster, volume: &str) {
     let state = cluster.snapshot();
     let key = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").key();
@@ -124,7 +126,8 @@ fn extents() -> Extents {
     Box::pin(stream::iter([Ok((0, Bytes::from_static(DISK)))]))
 }
 
-/// Gives each fill a replica, ends its former heads, and lets restored databases start.
+/// Simulates the scheduler and the node during restores: assigns a replica to each volume being restored,
+/// confirms the removal of evicted heads and replicas, and lets restored databases start.
 pub async fn serve_fills(cluster: Arc<TestCluster>) {
     let (node, mut applied) = (cluster.node, cluster.applied());
     while applied.changed().await.is_ok() {

@@ -36,14 +36,14 @@ const STEPS_MAX: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Trouble {
-    /// The step is applied, and its answer is lost.
+    /// The step is applied but its response is lost, so the runner repeats it.
     Repeat,
     Fail,
     Cancel,
     /// The runner dies before the step is applied, or after it.
     KillBefore,
     KillAfter,
-    /// The runner hangs, and its step arrives after its successor's claim.
+    /// The runner hangs, and its delayed step arrives after another runner has claimed the operation.
     Wake,
 }
 
@@ -63,7 +63,8 @@ impl Run {
     fn new(started: &TestCluster) -> Self {
         let (cluster, (sender, proposals)) = (Arc::new(started.fork()), mpsc::channel(8));
         cluster.interceptor.set(sender).expect("the cluster is new");
-        // The rollback of an application applies a command to the state that it reads, so that state must be consistent.
+        // Fake working services only if the city has no application. An application's rollback applies a
+        // command to the state that it reads, which a faked, inconsistent state would break.
         if cluster.snapshot().apps.statuses.is_empty() {
             cluster.seen_as.get_or_init(|| with_working_services);
         }
@@ -131,7 +132,8 @@ impl Run {
         }
     }
 
-    /// Returns the ended record. Neither it nor the audit log may hold a password, although this cluster seals nothing.
+    /// Runs the operation to its end, and returns its record. Asserts that neither the record nor the audit
+    /// log contains a password, even though the test cluster encrypts nothing.
     async fn finish(&mut self) -> Operation {
         assert!(self.pass(STEPS_MAX).await.is_none(), "the runners do not end");
         let record = self.record();
@@ -149,11 +151,12 @@ impl Run {
     }
 }
 
-/// An operation that no runner has claimed yet, and what it does without a fault.
+/// The baseline for the fault cases: an operation that no runner has claimed yet, and its outcome when no fault is injected.
 struct Baseline {
     request: Request,
     started: TestCluster,
-    /// The footprint from before the uploads, so an undo also has to delete those.
+    /// The city's objects before the operation's input files were uploaded. An undo must return to this list,
+    /// so it has to delete the uploads too.
     before: Vec<String>,
     complete: Changes,
     steps: usize,
@@ -180,7 +183,9 @@ impl Baseline {
     async fn check(&self, city: &FakeCity, step: usize, trouble: Trouble) {
         let (kind, mut run) = (self.request.kind, Run::new(&self.started));
         let held = run.pass(step).await.expect("every run has the same steps");
-        // A claim is repeated after any error, and notes are optional. A question to another city needs its audit entry.
+        // An injected failure fails the operation, except at step 0 (the claim, which is retried) or in a
+        // report (which is optional). An image pull also fails if the response to step 1 is lost, because a
+        // query to another city needs a confirmed audit entry.
         let fails = trouble == Trouble::Fail && step > 0 && !is_report(&held.0.command)
             || (kind, trouble, step) == ("image_pull", Trouble::Repeat, 1);
         let is_cancelled = trouble == Trouble::Cancel && !run.record().is_published;

@@ -1,4 +1,4 @@
-//! What operations can leave behind, as lines that are the same in every run: without ids and generated names.
+//! The footprint: a list of the objects that operations can leave behind. It omits ids and generated names, so runs are comparable.
 
 use std::{collections::BTreeMap, iter::repeat_n, sync::atomic::Ordering};
 
@@ -16,7 +16,7 @@ use crate::city::TestCluster;
 /// The footprint line of an object that is visibly marked as unfinished.
 pub const UNFINISHED: &str = "marked as unfinished";
 
-/// How often each line was added; negative if it was removed.
+/// The difference between two footprints: how many times each line was added, or removed if negative.
 pub type Changes = BTreeMap<String, i32>;
 
 pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
@@ -64,7 +64,7 @@ fn resource(state: &State, resource: &Resource, jobs: &FakeJobs) -> Vec<String> 
     if let Spec::Database(database) = spec {
         lines.extend(database.users.keys().map(|user| format!("user {user} of {name}")));
     }
-    // A project's import appends a word to its mark until the object is complete.
+    // A project import labels each object (here with `mark`), and adds a suffix to that label while the object is incomplete.
     let labels = state.tenancy.labels.get(&Subject::Resource(resource.key()));
     if labels.is_some_and(|all| all.values().any(|it| it.as_str().starts_with("mark-"))) {
         lines.push(UNFINISHED.into());

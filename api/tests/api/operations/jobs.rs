@@ -1,4 +1,4 @@
-//! Jobs that speak the protocol of a sandbox to their runner, and run no program.
+//! Fake sandboxed jobs, which speak the real protocol to the operation's runner but run no program.
 
 use std::{
     io,
@@ -33,7 +33,7 @@ pub struct FakeJobs {
     pub dump: String,
     /// The passwords that the jobs were given.
     pub passwords: Arc<Mutex<Vec<String>>>,
-    /// The id of a database or share for each load into it.
+    /// The id of the target database or share, recorded once for each time that data was loaded into it.
     loaded: Arc<Mutex<Vec<String>>>,
 }
 
@@ -80,7 +80,8 @@ impl FakeJobs {
         self.loaded.lock().expect("no panic").iter().filter(|it| *it == id).count()
     }
 
-    /// Ends without a result if the runner closes a connection, or sends other bytes than the dump.
+    /// Runs the fake job. It ends without a result if the runner closes a connection, or sends anything other
+    /// than the expected dump.
     async fn run(self, socket: Socket) -> Option<()> {
         let Order { job, input_bytes } = socket.request(Ask::Order).await?;
         if job.has_input() {
@@ -96,14 +97,14 @@ impl FakeJobs {
             Job::ExportDump(_) => {
                 socket.open(Ask::Output).await?.write_all(self.dump.as_bytes()).await.ok()?
             }
-            // A second run of tar overwrites the files of the first.
+            // Do not count a repeated unpack as a second load, because tar would just overwrite the same files.
             Job::UnpackShare(id) if self.loads_into(&id) > 0 => {}
             Job::UnpackShare(id) => self.loaded.lock().expect("no panic").push(id),
         }
         socket.request(Ask::End(Ok(Outcome::default()))).await
     }
 
-    /// Saves the checkpoints of an import into PostgreSQL. If the runner loses them, the dump is loaded twice.
+    /// Simulates a PostgreSQL import, including its checkpoints. If the runner loses those checkpoints, the dump is loaded twice.
     async fn import(&self, socket: &Socket, database: String, load: Load) -> Option<()> {
         let publishes = load.purpose == Purpose::Import;
         let save = |value: &str| Ask::Save(Checkpoint { value: value.into(), publishes });

@@ -34,7 +34,8 @@ pub const DATABASE_PASSWORD: &str = "the password of the ledger";
 pub const DOWNLOADS: &str = "/v1/projects/default/export/downloads";
 const BACKUP: Digest = Digest([1; 32]);
 
-/// A kind, the start of the lines that its result adds to the footprint, and their number.
+/// An operation kind, the prefix of the lines that a successful run adds to the footprint (the list of the
+/// city's objects), and the number of those lines.
 pub type Kind = (&'static str, &'static str, i32);
 
 pub const COPIES: [Kind; 5] = [
@@ -206,7 +207,7 @@ async fn project_import(city: &FakeCity) -> Value {
     })
 }
 
-/// The download of two volumes, which get snapshots because they were written to.
+/// Builds the request to download two volumes. They count as written to, so the download takes snapshots of them.
 fn download(city: &FakeCity) -> Value {
     let mut state = city.cluster.snapshot();
     for (id, mut status) in state.storage.volumes.clone() {
@@ -217,7 +218,7 @@ fn download(city: &FakeCity) -> Value {
     json!({ "volumes": ["data", "endless"] })
 }
 
-/// Two servers, each with a new volume.
+/// Builds a Nova request that creates two servers, each with a new volume.
 async fn servers(city: &FakeCity) -> Value {
     let image = city.get("member", "/v1/images/debian").await.ok();
     let blank = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1 });
@@ -307,7 +308,7 @@ impl Request {
         COPIES.iter().any(|it| it.0 == self.kind) && !self.target.ends_with("/restore")
     }
 
-    /// OpenStack's API has neither `Prefer` nor idempotency keys.
+    /// Whether the request goes to OpenStack's API, which supports neither the `Prefer` header nor idempotency keys.
     fn is_openstack(&self) -> bool {
         self.kind.starts_with("openstack")
     }
@@ -335,7 +336,8 @@ impl Request {
             let reply = timeout(Duration::from_secs(1), self.ask(city).send()).await;
             assert_eq!(reply.ok().map(|it| it.bytes), None, "the response precedes the database");
         } else if self.target == DOWNLOADS {
-            // The client finishes in advance, so that the runner does not wait for it.
+            // Start the download and immediately mark it as finished, so that the runner does not wait for a
+            // client to fetch the files.
             let started = self.ask(city).send().await.expect(202);
             city.delete("manager", &format!("{DOWNLOADS}/{}", started["id"].as_str().expect("an id")))
                 .await

@@ -1,4 +1,4 @@
-//! A database's restore ends by what its primary reports.
+//! Tests that a database's point-in-time restore succeeds or fails according to its primary's reports.
 
 use std::time::Duration;
 

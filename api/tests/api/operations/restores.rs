@@ -169,7 +169,7 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
     let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
     back_up(&city.cluster);
     let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
-    // No task serves the volume fills, so the restore keeps waiting.
+    // `serve_fills` is not running, so the volumes get no replicas and the restore keeps waiting.
     let waiting =
         restore(&city, "admin", json!({ "kind": "project", "name": "default", "as": "copy" })).await;
     assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");
@@ -201,7 +201,8 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
     opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
 }
 
-/// A city with the backup of a purged clone, whose image another project has deleted, and that project's rules.
+/// Creates a city with a backup of a volume that was cloned from another project's image. Both the volume and
+/// the image have since been deleted. Also returns that other project's data rules.
 async fn with_backup_of_foreign_data() -> (FakeCity, Value) {
     let city = with_shop().await;
     let image = uuid::Uuid::new_v4().to_string();
@@ -249,7 +250,7 @@ async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
     assert!(listed.contains("copied into the project default"), "{listed}");
 }
 
-/// Whether `new` has all that `old` has. It may have further fields.
+/// Whether `new` contains every field and value of `old`. `new` may have additional fields.
 fn covers(new: &Value, old: &Value) -> bool {
     match old {
         Value::Object(fields) => {
@@ -260,7 +261,8 @@ fn covers(new: &Value, old: &Value) -> bool {
     }
 }
 
-/// The first run for a format version writes its file, which then never changes.
+/// Checks that the golden file of backed-up settings still parses. The first run for a format version writes
+/// that file, which must never change afterwards.
 #[tokio::test]
 async fn stored_settings_stay_readable() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/operations/settings-1.json");

@@ -24,7 +24,8 @@ impl TestCluster {
         self.upgrades.lock().expect("no panic")
     }
 
-    /// By default only the other servers have updates, and install them at once. A test ends the installation of a `slow` package.
+    /// Simulates a step of `debian/upgrade`. By default every server except the local node has updates, and installs
+    /// them instantly. If the status message is `slow`, the installation lasts until the test completes it.
     pub fn step_upgrade(&self, node: NodeId, step: Step) -> Status {
         let first = if node == self.node { Phase::Current } else { Phase::Prepared };
         let mut all = self.packages();
@@ -57,7 +58,8 @@ async fn start(city: &FakeCity) -> String {
     format!("/v1/operations/{}", started["id"].as_str().expect("an id"))
 }
 
-/// Returns the ended operation, and the phases of the second server and of the runner's.
+/// Ends the second server's installation with `outcome`. Returns the finished operation, and the upgrade
+/// phases of that server and of the runner's server.
 async fn finish(city: &FakeCity, second: NodeId, path: &str, outcome: Status) -> (Value, [Phase; 2]) {
     city.cluster.packages().insert(second, outcome);
     sleep(Duration::from_secs(620)).await;

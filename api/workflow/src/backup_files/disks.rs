@@ -16,12 +16,12 @@ const SECTOR_BYTES: u64 = 512;
 /// The number of partitions in a standard GPT.
 const PARTITIONS_MAX: usize = 128;
 
-/// A partition, or a disk without a table.
+/// A partition, or a whole disk that has no partition table.
 struct Partition {
     device: String,
     /// The format as blkid names it.
     format: String,
-    /// Description of the partition, starting with the options that select it.
+    /// Description of the partition for messages, starting with the command-line options that select it.
     title: String,
 }
 
@@ -40,7 +40,8 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
             Err(error) => unread.push((format, format!("{title} was not searched: {error}"))),
         }
     }
-    // An unread FAT partition does not make the result uncertain, because every UEFI guest has one.
+    // A file is certainly absent only if all partitions were searched. Ignore unsearched FAT partitions here,
+    // because every UEFI guest has one for booting.
     let is_certain = !lacking.is_empty() && unread.iter().all(|it| it.0 == "vfat");
     let unread = unread.into_iter().map(|it| it.1);
     if found.len() > 1 {

@@ -1,4 +1,4 @@
-//! Reads ext2, ext3 and ext4 with one debugfs. Its commands contain only inode numbers, so names need no quoting.
+//! Reads ext2, ext3 and ext4 with one debugfs process. Its commands contain only inode numbers, so names need no quoting.
 //!
 //! debugfs reports a failure only on standard error. It echoes comments, so a random comment marks the end of a command's output.
 
@@ -19,7 +19,7 @@ use super::{
 };
 
 const ROOT_INODE: u64 = 2;
-/// The superblock's `s_feature_incompat`, and its flag for a journal that must be replayed.
+/// Offset of the superblock's `s_feature_incompat` field, and that field's flag for a journal that must be replayed.
 const FEATURES_OFFSET: u64 = 1024 + 0x60;
 const NEEDS_RECOVERY: u8 = 0x4;
 const ENCRYPTED_FLAG: u64 = 0x800;
@@ -46,7 +46,8 @@ impl Ext4 {
         let output = BufReader::new(debugfs.child.stdout.take().expect("standard output is a pipe"));
         let mut system = Self { debugfs, output, marker: format!("#{}\n", uuid::Uuid::new_v4()) };
         let mut root = Vec::<u8>::new();
-        // The first messages include the program's version.
+        // Detect a failure by empty output. Standard error is never empty for the first command, because
+        // debugfs prints its version there.
         let messages = system.exchange(&format!("stat <{ROOT_INODE}>"), &mut root)?;
         if root.is_empty() { Err(io::Error::other(messages)) } else { Ok(system) }
     }
@@ -160,7 +161,8 @@ fn parse_stat(text: &str) -> Option<(Stat, u64)> {
         "bad" => return None,
         _ => (SavedFileKind::Special, 0),
     };
-    // A large inode has a second word, with the nanoseconds and two more bits of the seconds.
+    // For a large inode, debugfs prints a second number after the time. It holds the nanoseconds and two more
+    // high bits of the seconds.
     let extra = number(field(text, "mtime:")?.split(' ').next()?, ":", 16).unwrap_or(0);
     let seconds = ((extra & 3) << 32).saturating_add_signed(i64::from(number(text, "mtime:", 16)? as i32));
     let modified_at = Some(Time(Timestamp(seconds * 1000 + (extra >> 2) / 1_000_000)));

@@ -55,8 +55,8 @@ pub struct Disk {
 }
 
 impl Order {
-    /// Sends this order and the mount to a job that has just connected. The mount then lasts until the job
-    /// ends.
+    /// Sends these job parameters, and the descriptor of the FUSE mount with the disks, to a job that has
+    /// just connected. The mount then lasts until the job ends.
     pub async fn send(&self, mount: OwnedFd, job: &mut tokio::net::UnixStream) -> io::Result<()> {
         send_mount(job, mount)?;
         let line = serde_json::to_string(self)? + "\n";

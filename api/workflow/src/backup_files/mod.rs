@@ -24,7 +24,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 /// Maximum size of a line, and of the data after it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
-/// A record, and the bytes that follow it.
+/// One message of the file stream: a record, and the file data that follows it.
 pub struct Frame {
     pub record: FileRecord,
     pub data: Vec<u8>,

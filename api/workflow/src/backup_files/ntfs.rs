@@ -18,7 +18,7 @@ use super::{
 const ROOT_INODE: u64 = 5;
 /// First inode of user files. Lower numbers are metadata, such as `$MFT`.
 const FIRST_USER_INODE: u64 = 16;
-/// Bit of a reparse tag that marks the entry as standing for another path.
+/// Bit of an NTFS reparse tag that is set if the entry is a link to another path.
 const NAME_SURROGATE: u64 = 0x2000_0000;
 
 pub(super) struct Ntfs {

@@ -48,7 +48,7 @@ fn broken(why: impl ToString) -> Error {
 }
 
 impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
-    /// Reads the first record.
+    /// Reads the stream's first record, which identifies the backup that the files come from.
     pub async fn origin(&mut self) -> Result<FilesOrigin> {
         let FileRecord::Backup(origin) = self.next().await?.record else {
             return Err(broken("the response names no backup"));

@@ -15,12 +15,12 @@ use super::exact::{self, Column, REFUSED};
 /// A range of the definition, and the text to replace it.
 type Edit = (Range<usize>, String);
 
-/// The outcome for one table.
+/// The result of correcting one table's definition.
 #[derive(Default)]
 pub(super) struct Definition {
     pub(super) text: Vec<u8>,
-    /// The `ENUM` and `SET` columns that must be dumped as numbers, because their text does not identify the
-    /// member.
+    /// The `ENUM` and `SET` columns that must be dumped as numbers, because a value's text does not uniquely
+    /// identify one of the type's members.
     pub(super) numbered: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -52,7 +52,7 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
     Ok(definition)
 }
 
-/// The tokens of each column, key and constraint.
+/// Splits a `CREATE TABLE` statement into one list of tokens for each column, key and constraint.
 fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
     let (mut elements, mut depth) = (Vec::new(), 0);
     for token in lexer::tokens(printed, exact::SYNTAX) {
@@ -67,7 +67,7 @@ fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
     elements
 }
 
-/// A column in the definition.
+/// A column definition as `SHOW CREATE TABLE` printed it.
 struct Printed<'a> {
     table: &'a str,
     column: &'a Column,
@@ -81,7 +81,8 @@ impl Printed<'_> {
         self.tokens.get(at).map_or(&[][..], |token| &self.text[token.range.clone()])
     }
 
-    /// Adds edits in the order of the text, and the column to [`Definition::numbered`] if it belongs there.
+    /// Appends the edits that make this column's definition exact, in text order. Adds the column to
+    /// [`Definition::numbered`] if it must be dumped as numbers.
     async fn correct(
         &self,
         server: &mut TcpStream,
@@ -125,8 +126,8 @@ impl Printed<'_> {
         Ok(())
     }
 
-    /// Queries the members of an `ENUM` or `SET`. For each, the result has 1 (or 0 if the collation confuses
-    /// its text with an earlier member), its bytes in hexadecimal, and a comma.
+    /// Queries the members of an `ENUM` or `SET`. Each is returned as a flag digit, its bytes in hexadecimal, and a
+    /// comma. The flag is 0 if the collation treats the member's text as equal to an earlier member, and 1 otherwise.
     async fn members(&self, server: &mut TcpStream, count: usize) -> io::Result<String> {
         let number = if self.token(1) == b"set" { "1 << (i - 1)" } else { "i" };
         let list = format!(

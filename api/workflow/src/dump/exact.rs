@@ -22,7 +22,7 @@ use tokio::{
 use super::definition;
 
 pub(super) const SYNTAX: lexer::Syntax = lexer::Syntax { engine: Engine::MariaDb, backslash_escapes: true };
-/// The kind of error after which the connection is still usable.
+/// The error kind for a query that the server rejected. The connection remains usable.
 pub(super) const REFUSED: io::ErrorKind = io::ErrorKind::InvalidInput;
 /// The prefix with which `mariadb-dump` requests a table's definition, after the protocol's code for a query.
 const DEFINITION_QUERY: &[u8] = b"\x03show create table ";
@@ -69,10 +69,10 @@ impl Column {
             b'f' => {
                 format!("IF({name} = 0 AND ATAN2({name}, -1) < 0, -1e-60, CAST({name} AS DOUBLE)) AS {name}")
             }
-            // YEAR(2) hides the century.
+            // Select the four-digit year, because a `YEAR(2)` column is printed without its century.
             b'y' => format!("YEAR({name}) AS {name}"),
-            // Dump an empty geometry as NULL. A `NOT NULL` column added later is empty in existing rows;
-            // `INSERT` refuses that value, but converts NULL to it.
+            // Dump an empty geometry as NULL. Empty values arise in existing rows when a `NOT NULL` geometry
+            // column is added. `INSERT` rejects an empty value, but turns NULL back into one.
             b'g' => format!("IF(LENGTH({name}) = 0, NULL, {name}) AS {name}"),
             // Use `CONVERT`, because `CAST` would return NULL for a value above `max_allowed_packet`.
             b'b' => format!("CONVERT({name} USING binary) AS {name}"),
@@ -131,7 +131,8 @@ impl<'a> RowsQuery<'a> {
 
 /// What the relay finds out about the tables.
 pub(super) enum Finding {
-    /// This table has an unset `NOT NULL` geometry. It is sent before the table's rows are read.
+    /// The named table has an empty value in a `NOT NULL` geometry column. The relay sends this finding
+    /// before the table's rows are read.
     UnsetGeometry(String),
     Warning(String),
 }
@@ -204,8 +205,8 @@ struct Session {
 }
 
 impl Session {
-    /// Forwards one request of the client. The client has read all earlier responses by then, so the relay
-    /// can run its own queries first.
+    /// Forwards one request from `mariadb-dump` to the server. All earlier responses have been read by then,
+    /// so the relay can first run its own queries on the same connection.
     async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
         if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
             && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
@@ -250,7 +251,7 @@ impl Session {
     /// exact.
     async fn definition_query(&mut self, table: &str) -> io::Result<Option<String>> {
         let printed = match ask(&mut self.server, &format!("SHOW CREATE TABLE {table}")).await {
-            // The client gets the same error, and reports it.
+            // Leave the original query unchanged, so that `mariadb-dump` gets the same error and reports it.
             Err(error) if error.kind() == REFUSED => return Ok(None),
             rows => rows?.concat(),
         };

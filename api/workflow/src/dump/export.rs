@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{Error, Result};
 
-/// The `COPY` target of each table that hides rows even from its owner, followed by a tab and its name.
+/// Query for the tables with `FORCE ROW LEVEL SECURITY`, which hides rows even from the owner. For each it
+/// returns `table (columns)` for use in `COPY`, and the table's name.
 const FORCED_TABLES: &str = "
     SELECT oid::regclass || coalesce((
         SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
@@ -146,7 +147,7 @@ struct Session {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
-    /// The line that ends each answer; random, so that no row equals it.
+    /// Marker line that ends the output of each query. It is random, so that no row equals it.
     end: String,
 }
 

@@ -33,7 +33,7 @@ const COMMITTING: &str = "committing";
 const DONE: &str = "done";
 /// Without this setting, the running statement of a cancelled import would keep its locks until it ends.
 const ENDS_WITH_CLIENT: &str = "SET client_connection_check_interval = '2s'";
-/// The start of the custom format of `pg_dump`.
+/// Magic bytes at the start of an archive in `pg_dump`'s custom format.
 const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
 /// Prefix of the comments at the start of an exported SQL dump that record the database's settings.
 pub(super) const SETTING_COMMENT: &str = "-- Setting of the database: ";
@@ -57,7 +57,8 @@ pub enum Purpose {
     Import,
     /// The initial import by a push. It is skipped if the database already has tables.
     Seed,
-    /// A project's import. The database was created for this dump, and also gets its settings.
+    /// The dump is part of a project import. The database was created for it, and also gets the database
+    /// settings that the dump records.
     Restore,
 }
 
@@ -151,8 +152,8 @@ impl Import<'_> {
         if load.has_reached(COMMITTING)
             && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
         {
-            // The earlier session's commit may not have reached a replica. Make another commit, which waits
-            // for one.
+            // The marker schema shows that an earlier attempt committed the import, but that commit may not
+            // have reached a replica. Commit a trivial change, which waits for replication.
             target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
         } else if !load.has_reached(DONE) {
             if load.purpose != Purpose::Import && !target.query(POSTGRES_TABLES)?.is_empty() {
@@ -175,7 +176,7 @@ impl Import<'_> {
     fn load_mariadb(&self) -> Result<Option<Report>> {
         let (Self { load, target }, name) = (self, &self.target.login.name);
         for session in self.earlier_sessions() {
-            // The statement fails if that session has already ended.
+            // Tolerate an SQL error, because `KILL` fails if the earlier attempt's session has already ended.
             target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
         }
         let contents = format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}");
@@ -208,7 +209,8 @@ impl Import<'_> {
         self.save(DONE).map(|()| Some(report)).map_err(io_failed)
     }
 
-    /// Whether the database has no tables, also after a restore has removed those of an interrupted import.
+    /// Whether the database has no tables other than the import marker. If an interrupted import left tables,
+    /// a restore drops them first, and any other import fails.
     fn has_no_tables(&self) -> Result<bool> {
         let (Login { name, database, .. }, tables) = (self.target.login, self.target.query(MARIADB_TABLES)?);
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
@@ -224,7 +226,7 @@ impl Import<'_> {
         }
     }
 
-    /// Seeds a MariaDB database. After a failure, it has no tables.
+    /// Loads an application's initial dump into a MariaDB database. A failed load leaves the database without tables.
     fn seed_mariadb(&self, first: &str) -> Result<()> {
         self.target.query(&format!("CREATE TABLE IF NOT EXISTS {MARKER} (id INT PRIMARY KEY)"))?;
         self.send_to_mariadb(first).map_err(|mut error| {
@@ -273,8 +275,8 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
 }
 
 fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -> Result<Vec<String>> {
-    // With an empty list, `pg_restore` prints only the database's own properties, and stops reading after the
-    // table of contents.
+    // With an empty list of objects to restore, `pg_restore` prints only the database's own properties, and
+    // stops reading after the table of contents.
     let mut restore = postgres_program("pg_restore", None);
     restore
         .args(["--create", "--use-list=/dev/null", "--file=-"])

@@ -85,7 +85,7 @@ impl DatabaseLogin {
         Self { name: database.id.clone(), project: None, database: Some(schema.into()), user, password }
     }
 
-    /// Creates the temporary user of an operation that has no password, and returns its login.
+    /// Creates a temporary database user if the operation was given no password, and returns that user's login.
     async fn add_temporary_user(&self, host: &dyn Host) -> Result<Option<Self>> {
         let Some(attempt) = host.attempt().filter(|_| self.password.is_none()) else { return Ok(None) };
         let (name, password) = (format!("dump-{:08x}", attempt.operation.as_u128() as u32), new_password());
@@ -144,12 +144,12 @@ pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
     outcome
 }
 
-/// Runs a job until it ends, or until its database has been unreachable for the host's limit.
+/// Runs a job until it ends, or until its database has been unreachable for longer than the wait limit of `host`.
 async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
     let client = host.client().await?;
     if host.attempt().is_some_and(|it| it.number > 1) {
-        // On a retry, wait for the database first: the server that ran the previous attempt may also have
-        // been its primary.
+        // On a retry, wait for the database first. The lost server that ran the previous attempt may also
+        // have hosted the database's primary.
         crate::wait::works(host, client, &client.get_resource::<Database>(&login.id, None).await?).await?;
     }
     let unresponsive = async {

@@ -19,7 +19,7 @@ use crate::{
     text::{count, quoted},
 };
 
-/// Lines of the client's output that show how far it got.
+/// Marker lines that the database client is made to print, so that its output shows how far the import got.
 const STARTED: &str = "scp-import-started";
 const COMMITTING: &str = "scp-import-committing";
 const MISSING_EXTENSION: &str = "scp-import-needs ";
@@ -84,7 +84,8 @@ impl Import<'_> {
         self.translate(&mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
     }
 
-    /// `COMMIT` is sent only after the last statement and `may_commit`, so psql rolls back if its input ends for any other reason.
+    /// Loads the dump with psql in one transaction. `COMMIT` is sent only after the last statement has run
+    /// and `may_commit` has succeeded, so the transaction rolls back if psql's input ends early.
     pub(super) fn send_to_postgres(
         &self,
         first: &str,
@@ -168,7 +169,8 @@ impl Import<'_> {
         }))
     }
 
-    /// Streams the dump to a client, after `start`. `end` can wait until the client has printed [`COMMITTING`].
+    /// Runs a database client, and writes `start` and then the dump to its input. Finally calls `end`, whose
+    /// channel receives a message when the client prints [`COMMITTING`].
     fn send(
         &self,
         client: &mut Command,
@@ -192,7 +194,8 @@ impl Import<'_> {
         })
     }
 
-    /// Reads the client's output. Results of MariaDB's queries are passed on; those of `pg_dump` are only noise.
+    /// Reads the database client's output to track the import's progress. MariaDB's query results are shown
+    /// to the user; the results of queries in a PostgreSQL dump are noise, and are dropped.
     fn watch(&self, output: impl Read, reached_end: &mpsc::Sender<()>) -> Progress {
         let mut progress = Progress::default();
         for bytes in BufReader::new(output).split(b'\n').map_while(io::Result::ok) {

@@ -35,7 +35,7 @@ pub enum Job {
 pub struct Outcome {
     /// The id of the file that the job has written, if the city stores it.
     pub file: Option<String>,
-    /// The output of a script's queries, if the host could not pass it on.
+    /// The output of an SQL script's queries, if it could not be shown to the user while the job ran.
     pub printed: String,
     /// The settings of a dump that the engine has refused.
     pub refused_settings: Vec<String>,
@@ -62,7 +62,8 @@ pub trait Context: Sync {
     fn say(&self, text: &str);
     /// Passes on a line that a query has printed.
     fn print(&self, line: &[u8]);
-    /// As [`crate::Host::save`], under the [job's name](Job::checkpoint_name). The operation is published first if `publishes`.
+    /// Saves a checkpoint like [`crate::Host::save`], under the [job's name](Job::checkpoint_name). If the
+    /// checkpoint's `publishes` is set, the operation's point of no return is marked first.
     fn save(&self, _checkpoint: Checkpoint) -> io::Result<()> {
         Ok(())
     }

@@ -23,8 +23,8 @@ use crate::{Exit, Result};
 pub const COMMAND: &str = "operation-job";
 /// The socket's name in the job's working directory.
 pub const SOCKET: &str = "runner";
-/// Maximum size of the text in the operation's record: the end of the programs' errors, and the start of what
-/// queries print.
+/// Maximum size of the program output that is stored in the operation's record. The end of the error output
+/// is kept, and the start of the query output.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -36,9 +36,9 @@ pub enum Ask {
     Input(u64),
     /// The job sends its output.
     Output,
-    /// The connection leads to the database's primary.
+    /// The runner turns this connection into a tunnel to the database's primary.
     Database,
-    /// This request and the following variants are answered with `null` when they are done.
+    /// Saves a checkpoint. The runner acknowledges this request, `Say` and `End` with JSON `null`.
     Save(Checkpoint),
     Say(String),
     End(Result<Outcome>),

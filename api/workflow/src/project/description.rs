@@ -40,7 +40,7 @@ pub struct Description {
     pub vms: Vec<v1::Vm>,
     pub apps: Vec<Resource<v1::App>>,
     pub load_balancers: Vec<Resource<v1::LoadBalancer>>,
-    /// When the reading of each file's data began, by its path.
+    /// For each exported file's path, the time at which the export started reading its data.
     pub taken_at: BTreeMap<String, v1::Time>,
     pub not_exported: Vec<String>,
 }
@@ -81,7 +81,7 @@ impl Item<'_> {
         }
     }
 
-    /// The item's object, as `--without` names it.
+    /// The `KIND/NAME` of the object that this file belongs to, as given to `--without`.
     pub fn object(self) -> String {
         match self {
             Self::Image(it) => format!("image/{}", it.name),
@@ -92,8 +92,8 @@ impl Item<'_> {
         }
     }
 
-    /// Returns a version that changes when a file of an interrupted export no longer matches the description
-    /// of its object.
+    /// Returns a fingerprint of the item's object. A resumed export compares it to detect that an already
+    /// downloaded file is outdated.
     pub fn version(self) -> String {
         match self {
             Self::Image(it) if it.in_replicas => it.id.clone(),
@@ -132,7 +132,8 @@ fn remove<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
     all.iter().position(is_it).map(|at| all.remove(at)).is_some()
 }
 
-/// Validates the names of one kind, which become paths and arguments, and identify the objects.
+/// Validates the names of all objects of one kind. The names identify the objects, and are used in file paths
+/// and command arguments.
 fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> Result<()> {
     let mut seen = BTreeSet::new();
     for name in names {
@@ -155,7 +156,7 @@ impl Description {
         let id = &project.id.clone();
         let volumes = list::<v1::Volume>(client, id).await?;
         let (shares, volumes) = volumes.into_iter().partition(|it| it.spec.share.is_some());
-        // Skip the ports of instances, which come and go with them.
+        // Skip the network ports of application instances, because they are created and deleted with the instances.
         let mut ports = list::<v1::Port>(client, id).await?;
         ports.retain(|it| it.spec.app.is_none());
         let apps = list::<v1::App>(client, id).await?;
@@ -304,8 +305,8 @@ impl Description {
         Ok(())
     }
 
-    /// Fails unless each application's newest release is the exported one, because an application's settings
-    /// describe its newest release.
+    /// Fails if an application has a release that is not live yet. The export would otherwise combine the
+    /// live release's package with the newer release's settings.
     pub fn require_settled(&self) -> Result<()> {
         let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
         let (name, project) = (&it.name, &self.project.name);

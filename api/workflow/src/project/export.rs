@@ -31,8 +31,8 @@ pub struct ProjectDump {
 }
 
 pub(crate) async fn run(request: &ProjectDump, host: &dyn Host) -> Result<Outcome> {
-    // Add the operation's id to the user name, because the operation of an interrupted command may still be
-    // using its own user.
+    // Make the database user's name unique with the operation's id. An operation from an interrupted export
+    // may still be running, with its own database user.
     let suffix = host.attempt().map(|it| format!("-{:08x}", it.operation.as_u128() as u32));
     let name = format!("{}{}", request.user, suffix.unwrap_or_default());
     let (client, user) = (host.client().await?, DatabaseUser { name, password: new_password() });

@@ -12,8 +12,8 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
         let node = client.get_node(id).await?;
         let count = |number, what| count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        // Release 0.1 does not count a guest that is still shutting down as a VM, but it does count the
-        // guest's vCPUs.
+        // Also wait until no vCPUs are allocated. Release 0.1 omits a guest that is still shutting down from
+        // the node's VM count, but still counts its vCPUs.
         if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }
@@ -60,7 +60,7 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
     Ok(())
 }
 
-/// Waits until a node has no more VMs and primaries of databases than those that cannot move.
+/// Waits until the only VMs and database primaries left on a node are those that cannot move.
 pub async fn emptied(host: &dyn Host, client: &Client, name: &str, preview: &v1::DrainPreview) -> Result<()> {
     host.extend_wait(SLOW_WORK_S);
     until(host, name, "scpctl vm list --all-projects shows what is still there", || async {

@@ -20,7 +20,8 @@ pub const SLOW_WORK_S: u64 = 3600;
 /// Maximum interval between two polls.
 pub const LOOK: Duration = Duration::from_secs(1);
 
-/// Waits until a volume has as many current replicas as it should, or as the servers can take. A share also has to answer.
+/// Waits until a volume has its desired number of in-sync replicas, or as many as the servers can hold. A
+/// share must also respond to a probe.
 pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Volume>> {
     let volume = until(host, "the volume", &format!("scpctl volume explain {id}"), || async {
         let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
@@ -51,7 +52,8 @@ pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
         let phases = database.spec.members.iter().map(|it| {
-            // Show this as a wait: the driver reports a replica that starts before its primary as failing.
+            // The driver reports a replica that starts before its primary as failing. That is normal here, so
+            // describe the replica as waiting instead.
             if it.message.as_deref().is_some_and(|text| text.contains("it waits for the primary to answer")) {
                 return format!("{} waits for the primary to answer", it.node.name);
             }

@@ -12,7 +12,8 @@ use crate::{Error, Exit, Host, Result};
 
 /// Deadline of a probe request. It is longer than the server's own timeout for the probe.
 const PROBE_DEADLINE: Duration = Duration::from_secs(30);
-/// Routers and proxies follow a change within moments, so a failed probe is repeated quickly for this long.
+/// How long a failed probe is retried at short intervals. Routers and proxies need a moment to apply a
+/// change, so early failures usually clear quickly.
 const QUICK_RETRY_FOR: Duration = Duration::from_millis(300);
 const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A service that has just been started is expected to fail its probes for this long.
@@ -25,7 +26,8 @@ pub(super) fn progress(host: &dyn Host, started: Instant, found: ProbeResult) ->
     if is_early { "waiting for it to answer".into() } else { found.reason }
 }
 
-/// The probe's result, unless the object works, is stopped, or is on a server of a release without probes.
+/// Probes an object, and returns the result if it shows a problem. Returns `None` if the object works, is
+/// stopped, or is on a server whose release has no probes.
 pub(super) async fn problem(
     host: &dyn Host,
     client: &Client,

@@ -68,8 +68,8 @@ fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
     match found.phase.as_str() {
-        // Keep waiting for the other instances: if no older release is serving, a release goes live with its
-        // first healthy instance.
+        // The release is live, but wait for its remaining instances. If no older release is serving, a
+        // release goes live as soon as its first instance is healthy.
         "live" if is_completing(it) => Verdict::Waiting(health(it)),
         "live" | "retired" => Verdict::Reached,
         "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
@@ -104,7 +104,8 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
     let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
     let start = Instant::now();
     let (mut now, mut progress) = (changed, Progress::new(&id, release, host));
-    // Read a persistent application's log from the start, because its release may have been staged already.
+    // For a persistent application, start reading the log immediately. The job that stages the release's
+    // files may already have finished, and its output would be missed.
     progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<Error> = None;
@@ -197,7 +198,7 @@ struct Progress<'a> {
     host: &'a dyn Host,
     release: Option<u64>,
     said: String,
-    /// The phase of each instance that was printed last, by epoch.
+    /// The last phase printed for each instance, keyed by the instance's epoch.
     phases: BTreeMap<u64, String>,
     tail: Tail<'a>,
     /// When the log was read last, while a build or release command may still add to it.
@@ -215,8 +216,8 @@ impl<'a> Progress<'a> {
     }
 
     async fn print(&mut self, now: &Application, verdict: &Verdict) {
-        // Inside an operation, add no notes for progress. Space for notes is limited, and is needed for
-        // warnings.
+        // Inside an operation, do not report progress. The operation's record stores a limited number of
+        // messages, and the space is needed for warnings.
         if self.host.attempt().is_some() {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
             return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));

@@ -44,7 +44,7 @@ pub fn location(url: &str) -> Result<TargetLocation> {
 }
 
 impl TargetLogin {
-    /// Returns only the values that the options supply.
+    /// Builds a backup target's address from the command-line options alone, without prompting for missing credentials.
     pub fn given(&self, url: Option<&str>, app: &App) -> Result<BackupTargetAddress> {
         let text = |file: Option<&Path>| file.map(|it| files::text(it, FILE_BYTES_MAX)).transpose();
         let url = url.map(location).transpose()?.map(|it| it.url());
@@ -87,7 +87,7 @@ impl TargetLogin {
     }
 }
 
-/// Reads a shell's assignments, or AWS's credentials file with one profile.
+/// Finds a variable's value in `text`, which holds shell assignments or an AWS credentials file with one profile.
 fn variable(text: &str, name: &str) -> Result<String> {
     let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
     let values: Vec<&str> =

@@ -73,15 +73,15 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
         .await
     {
         Ok(list) => Ok(list.items),
-        // Release 0.3 lacks the route. If the project is unknown instead, the listing of schedules reports
-        // that.
+        // Ignore a 404, because release 0.3 lacks this API route. An unknown project also gives 404, but the
+        // request that lists the schedules reports that.
         Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Tolerates an error in listing the older backups, because a lost folder or a deleted project must not hide
-/// the backups in targets.
+/// Turns a failure to list scheduled folder backups (`older`) into a warning if backup targets have backups
+/// to show (`services`). A lost folder or a deleted project must not hide those.
 fn beside<T>(services: &[ServiceBackups], older: Result<Vec<T>>, app: &App) -> Result<Vec<T>> {
     match older {
         Err(error) if !services.is_empty() => {

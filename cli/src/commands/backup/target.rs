@@ -19,7 +19,7 @@ use crate::{
     quantity, terminal, wait,
 };
 
-/// After a request for a run, the servers have this long to reach the target.
+/// How long the servers have to reach the backup target after a backup run is requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
 const SKIPPED: &str = "its data is lost or is being restored";
 
@@ -187,7 +187,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// Waits for the target's deletions. Returns early if the removal will be refused for another reason.
+/// Waits for pending backup deletions before a target is removed. Returns early if the removal will be
+/// refused for another reason.
 async fn await_deletions(name: &str, app: &App) -> Result<()> {
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
@@ -211,7 +212,7 @@ struct Added {
     password: Option<String>,
 }
 
-/// Adds a target. The password is printed before the wait, which may fail.
+/// Adds a backup target. Its password is printed before waiting for the first backup, because that wait may fail.
 async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
     let poll = async || client.add_backup_target(name, request).await.map(tested);
@@ -238,7 +239,7 @@ async fn change(order: &Change, app: &App) -> Result<()> {
     app.out.data(&target, show)
 }
 
-/// With `--wait`, follows a requested run. The time limit applies to a lack of progress.
+/// With `--wait`, waits for the requested backup run to end. It times out only if the run stops making progress.
 async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     let name = target.name.clone();
     let remedy = format!("scpctl backup target show {name}");

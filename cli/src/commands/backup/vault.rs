@@ -195,7 +195,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     Ok(())
 }
 
-/// Shows a vault whose work was just requested; with `--wait`, when that has ended.
+/// Shows a vault after a backup or restore was requested. With `--wait`, first waits for that backup or restore to end.
 async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
     let (client, partner) = (app.client().await?, vault.partner.clone());
     let noun = if work == Work::Backup { "backup" } else { "restore" };

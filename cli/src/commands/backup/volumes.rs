@@ -245,7 +245,7 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
                 let is_schedule = name == schedule.name || name == schedule.id;
                 let own_volume =
                     schedule.spec.volume.as_ref().filter(|_| is_schedule).map(|volume| &volume.id);
-                // The list has all backups in the folder, also those of other schedules.
+                // Filter the list, because it has all backups in the folder, including those of other schedules.
                 let own = |Backup { volume, .. }: &Backup| match named {
                     Named::Volume => {
                         name == volume.name || name == volume.id || own_volume == Some(&volume.id)
@@ -330,8 +330,8 @@ fn has_all_disks(backup: &Backup) -> bool {
     backup.set.as_ref().is_some_and(|set| set.complete)
 }
 
-/// Restores a set as a snapshot of the VM. If the VM is gone, it becomes an image of the boot disk and a
-/// volume for each other disk.
+/// Restores the backups of all disks of a VM as a snapshot of that VM. If the VM is gone, creates an image
+/// from the boot disk and a volume from each other disk.
 async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore, app: &App) -> Result<()> {
     let (client, name) = (app.client().await?, order.new.as_deref().unwrap_or("restored"));
     match client.get_vm(vm, None).await {

@@ -28,11 +28,11 @@ use crate::{
 };
 
 const QEMU_IMG: Tool = Tool { program: "qemu-img", package: "qemu-utils" };
-/// Names in the scratch directory: the result, and the raw disk that it is made from.
+/// File names in the scratch directory: the finished file, and the downloaded raw disk from which it is converted.
 pub const OUTPUT: &str = "output";
 const RAW: &str = "raw";
 
-/// Checks for the required tools, before hours are spent on other files.
+/// Checks that the external tools for these items are installed, so that the export does not fail after hours of downloading.
 pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
     let mut tools = std::collections::BTreeMap::new();
     for item in items {
@@ -90,7 +90,7 @@ pub async fn download(
     }
 }
 
-/// Returns when a file has kept its size for that long.
+/// Waits until the file's size has not changed for `period`.
 async fn until_unchanged(path: PathBuf, period: Duration) {
     let size = || path.metadata().map(|it| it.len()).ok();
     loop {
@@ -102,7 +102,8 @@ async fn until_unchanged(path: PathBuf, period: Duration) {
     }
 }
 
-/// Converts a disk. The format is stated explicitly, because a guest can write any header to its disk.
+/// Converts a downloaded raw disk. The input format is given explicitly instead of being detected, because a
+/// guest can forge any image header on its disk.
 async fn convert(scratch: &Path) -> Result<()> {
     let scratch = scratch.to_owned();
     let arguments = ["convert", "-f", "raw", "-O", "qcow2", RAW, OUTPUT];

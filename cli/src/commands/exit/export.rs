@@ -82,7 +82,7 @@ struct Report<'a> {
     not_exported: &'a [String],
 }
 
-/// The directory of an export, locked against a second one.
+/// An export's output directory, locked so that no other export writes to it concurrently.
 struct Directory {
     path: PathBuf,
     journal: Journal,
@@ -206,7 +206,8 @@ impl Directory {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             Err(_) if path.join(SIGNATURE).exists() => return Err(refused("has a complete export already")),
             Err(_) => {
-                // An export may have been killed before its first journal.
+                // Without a journal, the directory must be empty, except for the working directories of an
+                // export that was killed before it wrote its journal.
                 if !has_only(&path, &[UNFINISHED, "lost+found"])
                     || !has_only(&path.join(UNFINISHED), &[SCRATCH])
                 {
@@ -390,8 +391,8 @@ impl Directory {
         let file = File::open(&output).map_err(failed)?;
         let size_bytes = file.metadata().map_err(failed)?.len();
         let sha256 = blocking(move || checksums::of_file(&file, out)).await.map_err(failed)?;
-        // Write the journal before placing the file, so that it lists every file. An entry without its file
-        // is downloaded again.
+        // Write the journal before moving the file to its final name, so that the journal lists every file
+        // even after a crash. A listed file that is missing is downloaded again.
         let held = self.path.join(UNFINISHED).join(contents::OUTPUT);
         fs::rename(&output, &held).map_err(failed)?;
         self.journal

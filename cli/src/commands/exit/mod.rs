@@ -13,7 +13,7 @@
 //! - An import creates nothing before the whole export is verified, and changes no object that it did not create.
 //!
 //! # Caveats
-//! - Each file shows its own moment. An export of a running project is not one snapshot.
+//! - Files are read at different times. An export of a running project is not one snapshot.
 //! - A repeated export starts an interrupted dump or package again, and so a volume without a snapshot.
 
 pub(super) mod checksums;
@@ -57,7 +57,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.expect("the work does not panic")
 }
 
-/// A program of a Debian package.
+/// An external program, and the Debian package that provides it.
 #[derive(Clone, Copy)]
 struct Tool {
     program: &'static str,
@@ -67,7 +67,7 @@ struct Tool {
 impl Tool {
     /// Runs the tool in `dir`, so that no argument is a path that the user chose.
     fn run(self, arguments: &[&str], dir: &Path) -> Result<Output> {
-        // Users other than root do not have e2fsprogs in their path.
+        // Add the sbin directories, which hold e2fsprogs and are only in root's `PATH`.
         let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".into()));
         let mut command = Command::new(self.program);
         command.args(arguments).current_dir(dir).env("PATH", path).env("LC_ALL", "C");

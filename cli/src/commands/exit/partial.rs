@@ -24,9 +24,10 @@ use crate::{
 
 /// Interval at which progress is saved. A killed command loses this much of its download.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for ending the operation, which otherwise expires.
+/// Timeout of the request that ends the export's operation. If the request fails, the operation expires on its own.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// Far shorter than the lease, because a renewal also detects a cancellation.
+/// Interval at which the export operation's lease is renewed. It is far shorter than the lease, so that a
+/// cancellation is noticed soon.
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const READY_POLL: Backoff = Backoff::from_millis(100, 2_000);
 const CURSOR: &str = "cursor";
@@ -83,7 +84,7 @@ fn volume_of(item: Item<'_>) -> Option<&v1::Resource<v1::Volume>> {
     if let Item::Volume(it) | Item::Share(it) = item { Some(it) } else { None }
 }
 
-/// The download path of the data with this identity.
+/// Returns the path of a partial download in `dir`. The file name is derived from `identity`, the ids of the data's source.
 pub fn path(dir: &Path, identity: &[&str]) -> PathBuf {
     dir.join(super::checksums::of_bytes(identity.concat().as_bytes()))
 }
@@ -97,12 +98,13 @@ impl Snapshots {
     /// Forgets a snapshot, and removes its partial downloads.
     pub fn forget(&mut self, id: &str, dir: &Path) {
         for volume in self.taken.extract_if(.., |it| it.id == id).flat_map(|it| it.volumes) {
-            // The download may not have started.
+            // Ignore a missing file, because the download may not have started.
             let _ = fs::remove_file(path(dir, &[id, &volume]));
         }
     }
 
-    /// The snapshots that the city has deleted since the interruption. Without an answer, their downloads find out.
+    /// Returns the snapshots that the city has deleted since the export was interrupted. Returns none if the
+    /// request fails; a deleted snapshot is then noticed when it is downloaded.
     pub async fn lost(&mut self, project: &str, app: &App) -> Result<Vec<v1::ExportSnapshot>> {
         let Some(id) = &self.operation else { return Ok(Vec::new()) };
         let Ok(download) = found(app.client().await?.renew_export_download(project, id).await) else {
@@ -114,7 +116,8 @@ impl Snapshots {
         Ok(self.taken.iter().filter(|it| kept.iter().all(|kept| kept.id != it.id)).cloned().collect())
     }
 
-    /// Starts an operation, which takes over the kept snapshots, and waits until it has taken the others.
+    /// Starts the operation that owns the export's snapshots. It adopts those left by an interrupted export.
+    /// Waits until it has taken snapshots of the remaining volumes.
     pub async fn request(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
         let volumes = missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it));
         let request = v1::ExportDownloadStart {
@@ -124,7 +127,7 @@ impl Snapshots {
         let client = app.slow_client().await?;
         let id = match client.start_export_download(project, &request).await {
             Ok(operation) => operation.id,
-            // Some servers have release 0.3, so the volumes are read live.
+            // Some servers still run release 0.3, which cannot take these snapshots, so the export reads the live volumes.
             Err(error)
                 if [Code::RouteUnknown, Code::LevelTooLow].iter().any(|it| it.text() == error.code()) =>
             {
@@ -147,7 +150,7 @@ impl Snapshots {
         download.operation.report.notes.into_iter().for_each(|note| app.out.talk(note));
         self.taken.extend(download.snapshots.into_iter().filter(|it| !request.resumes.contains(&it.id)));
         if let Some(id) = interrupted {
-            // Ignore a failure: nothing renews that operation any more.
+            // Ignore a failure to cancel: the operation expires anyway, because its lease is not renewed.
             let _ = timeout(END_TIMEOUT, client.cancel_operation(&id)).await;
         }
         Ok(())
@@ -178,7 +181,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Keeps only the snapshots that are partly downloaded, so that a repeated export has the newest data that it can.
+    /// Forgets all snapshots except partly downloaded ones, so that a resumed export takes fresh snapshots
+    /// wherever that loses no progress.
     pub fn prune(&mut self, missing: &[Item<'_>], dir: &Path) {
         let missing: BTreeSet<&String> = missing.iter().filter_map(|it| Some(&volume_of(*it)?.id)).collect();
         let is_needed = |it: &v1::ExportSnapshot| {

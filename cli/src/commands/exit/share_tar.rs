@@ -55,7 +55,7 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
             archive.append_link(&mut header, name, fs::read_link(&path)?)?;
             continue;
         }
-        // Make the entry readable. Its original mode, which may forbid reading, is already in the header.
+        // Make the file readable. Its original mode, which may forbid reading, is already recorded in the tar header.
         fs::set_permissions(&path, Permissions::from_mode(0o700))?;
         if metadata.is_file() {
             archive.append_data(&mut header, name, File::open(&path)?)?;
@@ -112,7 +112,8 @@ pub fn check(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// The size of a share for an archive. Sparse files and hard links are stored in full, so it may exceed the exported size.
+/// Returns the share size needed to unpack an archive. It may exceed the original share's size, because the
+/// archive stores sparse files and hard links in full.
 pub fn share_size_mib(archive_bytes: u64, exported_mib: u64) -> u64 {
     // Add headroom for the journal, the inodes and partly used blocks.
     let archive_mib = archive_bytes.div_ceil(1 << 20);

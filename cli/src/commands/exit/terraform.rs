@@ -58,7 +58,7 @@ fn list(items: impl IntoIterator<Item = String>) -> String {
     format!("[{}]", items.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-/// Returns a distinct identifier for each name. It has no dot, and does not start with a digit.
+/// Converts a name to a unique Terraform identifier, which has no dot and does not start with a digit.
 fn label(name: &str) -> String {
     let start = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
     format!("{start}{}", name.replace('_', "__").replace('.', "_-"))
@@ -68,7 +68,7 @@ fn id(kind: &str, name: &str) -> String {
     format!("{kind}.{}.id", label(name))
 }
 
-/// The lines of a block.
+/// The lines inside a Terraform block.
 #[derive(Default)]
 struct Body(Vec<String>);
 
@@ -211,7 +211,7 @@ impl Writer<'_> {
     }
 
     fn security_group(&mut self, it: &Resource<v1::SecurityGroup>) {
-        // Neutron reserves this name.
+        // Rename the security group `default`, because OpenStack's Neutron reserves that name.
         let name = if it.name.eq_ignore_ascii_case("default") { "exported-default" } else { &it.name };
         self.resource(GROUP, &it.name, Body::named(name).set("delete_default_rules", true));
         for (rule, number) in it.spec.all_rules.iter().zip(1..) {
@@ -356,7 +356,8 @@ impl Writer<'_> {
         for it in &description.floating_ips {
             let port =
                 it.spec.port.as_ref().and_then(|port| description.ports.iter().find(|it| it.id == port.id));
-            // Neutron reaches a port only through a router with a gateway.
+            // Associate the floating IP with its port only if the port's network has a router with an
+            // external gateway, as OpenStack's Neutron requires.
             let mut routers = description.routers.iter().filter(|it| it.spec.way_out);
             let port = port.filter(|port| routers.any(|it| it.spec.networks.contains(&port.spec.network)));
             if let Some(unrouted) = it.spec.port.as_ref().filter(|_| port.is_none()) {

@@ -40,7 +40,7 @@ pub struct Verified {
     pub secrets: Secrets,
     pub checksums: Checksums,
     dir: PathBuf,
-    /// The identity of each file at the time it was verified.
+    /// Each file's metadata at the time it was verified, to detect later changes.
     identities: BTreeMap<String, Identity>,
 }
 
@@ -101,7 +101,8 @@ fn listed_text(dir: &Path, name: &str, checksums: &Checksums) -> Result<String> 
     if is_intact { Ok(text) } else { Err(damaged(name)) }
 }
 
-/// Without an `authority`, the signature is checked with the certificate in the export.
+/// Reads the export's signed checksum list. The signature is verified with the CA certificate `authority`, or
+/// else with the certificate in the export.
 fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStatement, Checksums)> {
     let authority = authority.map_or_else(|| text(dir, AUTHORITY), |given| Ok(given.to_owned()))?;
     let said =

@@ -26,7 +26,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// Returns `None` for a backup of the state alone, which may also be a pipe.
+    /// Returns `None` if `path` is not a backup target, but a file or pipe with a backup of only the city's state.
     pub(super) fn of(path: &Path) -> Result<Option<Self>> {
         let (text, failed) = (path.to_string_lossy(), |error: io::Error| CliError::file(path, &error));
         if path.is_dir() {

@@ -42,7 +42,7 @@ pub fn rows(nodes: &[v1::Node]) -> String {
     rows_as_seen(nodes, |_| true)
 }
 
-/// Formats the rows, marking the nodes that do not respond to the serving node.
+/// Formats the node list, marking the nodes that are unreachable from the node that handled the request.
 pub fn rows_as_seen(nodes: &[v1::Node], answers: impl Fn(&v1::Node) -> bool) -> String {
     table(
         [

@@ -62,7 +62,7 @@ impl Shown for Alert {
     }
 }
 
-/// Derives an alert's name, which may be given as its address.
+/// Converts an argument to an alert's name. Users may give the alert's destination address instead of its name.
 fn name_of(text: &str) -> String {
     if alert::read(text).is_ok() { alert::name_of(text) } else { text.to_owned() }
 }

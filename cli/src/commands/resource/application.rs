@@ -33,7 +33,7 @@ use crate::{
     output::{Format, clean},
 };
 
-/// An application. [`App`] is this program's own context.
+/// A deployed application. Not to be confused with [`App`], the context of `scpctl`'s commands.
 type Application = Resource<v1::App>;
 
 /// Applications: push a package, and get a service that survives its servers
@@ -153,7 +153,8 @@ async fn find(name: &str, app: &App) -> Result<Application> {
     Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
 }
 
-/// Shows an application, and sends it a request: its instances' own health checks take a while to notice a hang.
+/// Shows an application, and probes it with a test request, because its instances' own health checks take a
+/// while to notice a hang.
 async fn show_probed(name: &str, app: &App) -> Result<()> {
     const PROBED_WITHIN: Duration = Duration::from_secs(5);
     let (mut found, client) = (find(name, app).await?, app.client().await?);
@@ -163,7 +164,7 @@ async fn show_probed(name: &str, app: &App) -> Result<()> {
             Ok(Ok(probed)) => probed
                 .filter(|it| it.state <= v1::ServiceState::Unchecked && !it.needs_upgrade)
                 .map(|it| it.reason),
-            // An error of the API shows nothing about the application.
+            // Do not warn if the API call itself failed, because that says nothing about the application's health.
             Ok(Err(_)) => None,
             Err(_) => Some(format!("no response within {} s", PROBED_WITHIN.as_secs())),
         };

@@ -1,4 +1,4 @@
-//! `scpctl certificate`, and the certificates that come and go with routes.
+//! `scpctl certificate`, and the certificates that are created and deleted with routes.
 
 use std::{io::IsTerminal, path::PathBuf};
 
@@ -73,7 +73,7 @@ impl Files {
         let empty = CertificateFiles::default();
         Ok(match &texts[..] {
             [] => None,
-            // Servers of release 0.3 take only this form.
+            // Send the chain and the key as separate text fields where possible, because release 0.3 accepts nothing else.
             [Some(chain), Some(key)] if self.key.is_some() => {
                 Some(CertificateFiles { chain: chain.clone(), key: key.clone(), ..empty })
             }
@@ -220,8 +220,8 @@ fn is_order_over(it: &Certificate) -> bool {
     it.issued.is_some() && !it.interim || it.failure.is_some()
 }
 
-/// Fails if a certificate's order has failed. `target` is where the host name must point, and `command` is
-/// the command that orders it again.
+/// Fails if the certificate's ACME order has failed. For the error's remedy, `target` is the address that the
+/// host name must resolve to, and `command` retries the order.
 fn check_order(it: &Certificate, target: &str, command: &str) -> Result<()> {
     let host = &it.host;
     match it.failure.as_ref().filter(|_| it.issued.is_none() || it.interim) {

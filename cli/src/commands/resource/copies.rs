@@ -26,7 +26,7 @@ use crate::{
     wait,
 };
 
-/// A download that can resume connects again after this much silence.
+/// How long a resumable download may receive nothing before it reconnects.
 const RECONNECT_AFTER: Duration = Duration::from_secs(30);
 /// Size of the blocks that become holes if they contain only zeros.
 const HOLE_BYTES: usize = 64 << 10;
@@ -51,14 +51,15 @@ pub(super) async fn clone(
     let snapshot = snapshot(app, volume, &order.name).await?;
     let order = v1::VolumeCreate { image: Some(snapshot.id.clone()), ..order };
     let made = super::create_protected::<v1::Volume>(app, &order, is_protected).await;
-    // The replicas retain a deleted snapshot until the clone has its data. A copied image stays as the clone's base.
+    // A snapshot stored in the volume's replicas can be deleted immediately, because they retain it until the
+    // clone has copied the data. A snapshot that was copied to an image must stay, as the clone's base image.
     if snapshot.in_replicas {
         app.client().await?.delete_image(&snapshot.id, None).await?;
     }
     made
 }
 
-/// Takes a snapshot with all the options that an image can have.
+/// Takes a snapshot of a volume. `about` gives the name and settings of the resulting image.
 pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload) -> Result<v1::Image> {
     let client = app.client().await?;
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
@@ -68,7 +69,7 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     let taken =
         follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await;
     let image = match taken {
-        // Release 0.3 refuses the parameter, and always copies, so retry without it.
+        // Release 0.3 always copies a snapshot to an image, and rejects the parameter that controls this, so retry without it.
         Err(error)
             if error.exit == Exit::Usage
                 && error.why.iter().chain([&error.what]).any(|it| it.contains("standalone")) =>
@@ -109,7 +110,7 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a volume to a sparse file, which is created once the city has agreed.
+/// Downloads a volume to a sparse file. The file is created only after the server has accepted the request.
 pub(crate) async fn download(
     app: &App,
     volume: &str,
@@ -141,7 +142,8 @@ pub(crate) async fn download(
     Ok(to)
 }
 
-/// Passes on the bytes from `offset` on. After a cut connection it calls `open` again, which also returns the remaining length.
+/// Downloads from `offset` on, and passes the data to `store`. `open` returns the remaining length and a
+/// stream for a given offset; it is called again to resume after a broken connection.
 pub(crate) async fn receive<F, S, B>(
     mut offset: u64,
     open: impl Fn(u64) -> F,

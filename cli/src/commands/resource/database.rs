@@ -263,8 +263,8 @@ async fn logs(name: &str, server: Option<&str>, app: &App) -> Result<()> {
 
 async fn switch_over(name: &str, app: &App) -> Result<()> {
     let (client, id) = (app.client().await?, find(name, app).await?.id);
-    // Wait for starting replicas first. A new primary's commits may be waiting for one, and a switchover
-    // would close their sessions.
+    // Wait for starting replicas before the switchover. Commits on a new primary may be waiting for a
+    // replica, and a switchover would close those clients' sessions.
     let database = wait::until(app, "the switchover", &format!("scpctl db show {id}"), async || {
         let database = client.get_resource::<Database>(&id, None).await?;
         let starting =

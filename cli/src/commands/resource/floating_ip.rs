@@ -97,8 +97,8 @@ fn forwards(floating: &FloatingIp) -> String {
     told.collect::<Vec<_>>().join(", ")
 }
 
-/// Formats a forward as `tcp:2222 to db:22`. The VM's port is omitted if it is the same, and `vm` if it is
-/// implied.
+/// Formats a port forward as `tcp:2222 to db:22`. The VM's port is omitted if it equals the external port,
+/// and the VM's name if it is implied.
 pub(crate) fn forward(port: &str, to: u16, vm: &str) -> String {
     let is_same = port.rsplit(':').next() == Some(to.to_string().as_str());
     match (vm, is_same) {

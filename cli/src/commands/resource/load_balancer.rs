@@ -1,4 +1,4 @@
-//! `scpctl lb`: the router in front of VMs.
+//! `scpctl lb`: load balancers for VMs.
 
 use scp_client::v1::{
     HealthMonitor, LoadBalancer, LoadBalancerChange, LoadBalancerCreate, MemberHealth, Resource, ResourceKind,

@@ -84,7 +84,7 @@ pub enum Protection {
 
 /// How a kind is shown to people.
 pub trait Shown: ResourceKind {
-    /// Columns of a list between name and project.
+    /// Headers of the kind's own columns in `list`, shown between the name and project columns.
     const COLUMNS: [&str; 3];
     /// The command that creates the first resource of this kind.
     const CREATE: &str;
@@ -92,10 +92,10 @@ pub trait Shown: ResourceKind {
     const IS_OF_CITY: bool = false;
     /// What is lost for good on deletion, if that warrants a confirmation.
     const LOSS: Option<&str> = None;
-    /// Whether scripts, which cannot be prompted about that loss, have to pass `--yes` for a final deletion.
+    /// Whether a permanent deletion requires `--yes` or `--purge` when there is no terminal to ask for confirmation.
     const NEEDS_YES: bool = true;
 
-    /// Whether the resource appears in lists. False for one of another kind that has the same routes.
+    /// Whether `list` shows this resource. Shares use the API routes of volumes, and override this to hide ordinary volumes.
     fn is_listed(&self) -> bool {
         true
     }
@@ -105,7 +105,7 @@ pub trait Shown: ResourceKind {
     /// The rows that `show` prints in addition to name, id, project and age.
     fn details(&self) -> Vec<(&'static str, String)>;
 
-    /// A remark about what its deletion does not delete.
+    /// A message that tells the user what remains after this resource is deleted.
     fn left_behind(&self) -> Option<String> {
         None
     }
@@ -212,11 +212,12 @@ pub async fn change<T: Shown>(app: &App, name: &str, change: &T::Change) -> Resu
     app.out.data(&changed, show)
 }
 
-/// With `--wait`, waits until the VM's guest has the change. A guest that is off gets it at its next start.
+/// With `--wait`, waits until a change of an attached resource has been applied to the running VM. A stopped
+/// VM gets the change at its next start.
 async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
     let Some(vm) = vm.filter(|_| app.global.wait) else { return Ok(()) };
     let client = app.client().await?;
-    // The change is committed, so this read is part of the wait and must outlast a restart of the node.
+    // The change is already committed, so do not fail because the node restarts: retry this read for the whole wait limit.
     let patient = client.clone().with_deadline(app.deadline().max(app.wait_limit()));
     let vm = patient.get_vm(vm, app.within(vm).as_deref()).await?;
     if vm.power == v1::Power::Running {

@@ -101,7 +101,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// The destination and the packet. An IPv6 address with a port is in brackets.
+    /// Splits the trace's target argument into the destination and a description of the packet. An IPv6
+    /// address with a port is written in brackets.
     fn target(&self) -> (String, String) {
         let is_address = self.to.parse::<std::net::IpAddr>().is_ok();
         match self.to.rsplit_once(':').filter(|(_, port)| !is_address && port.parse::<u16>().is_ok()) {
@@ -208,7 +209,7 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         Ok(())
     };
     if let Err(error) = completed.await {
-        // Remove the leftovers, which would block the next attempt.
+        // Delete the partly created network and its subnets, which would block the next attempt.
         for subnet in &subnets {
             let _ = client.delete_resource::<Subnet>(subnet, None).await;
         }

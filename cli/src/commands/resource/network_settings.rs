@@ -6,7 +6,7 @@ use super::yes_no;
 
 type Rows = Vec<(&'static str, String)>;
 
-/// A list from the command line, in which an empty word stands for no item.
+/// Converts a list option, dropping empty arguments so that `""` gives an empty list.
 pub fn list(words: Option<&Vec<String>>) -> Option<Vec<String>> {
     words.map(|words| words.iter().filter(|word| !word.is_empty()).cloned().collect())
 }

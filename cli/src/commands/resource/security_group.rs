@@ -64,7 +64,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// The rules in the plain form if that can express them, and otherwise in the detailed form.
+    /// Converts the options to API rules: simple `SecurityRule`s for ingress without a description, and
+    /// otherwise `GroupRule`s. The other list is empty.
     fn forms(&self) -> (Vec<SecurityRule>, Vec<GroupRule>) {
         if !self.egress && self.description.is_none() {
             return (rules(&self.rules, self.from.as_deref()), Vec::new());
@@ -80,7 +81,7 @@ impl Rules {
     }
 }
 
-/// One line for each egress rule. The two address families of a rule share a line.
+/// Formats one line for each egress rule. Rules that differ only in IPv4 versus IPv6 share a line.
 fn egress_lines(rules: &[GroupRule]) -> String {
     let egress = || rules.iter().filter(|rule| rule.egress);
     let line = |rule: &GroupRule| {
@@ -102,7 +103,7 @@ fn descriptions(rules: &[GroupRule]) -> Option<(&'static str, String)> {
     (!lines.is_empty()).then(|| ("rule descriptions", Vec::from_iter(lines).join("\n")))
 }
 
-/// One rule for each `tcp:22` that was typed.
+/// Builds one rule for each argument in `allow`, such as `tcp:22`.
 pub fn rules(allow: &[String], from: Option<&str>) -> Vec<SecurityRule> {
     let rule = |allow: &String| SecurityRule { allow: allow.clone(), from: from.map(Into::into) };
     allow.iter().map(rule).collect()

@@ -131,7 +131,7 @@ pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str
     ]
 }
 
-/// Requires a share, so that a command for shares never changes a VM's disk.
+/// Fails unless the named volume is a share, so that a share command never changes a VM's disk.
 async fn require(name: &str, app: &App) -> Result<()> {
     match super::find_if_any::<Share>(app, name, app.within(name).as_deref()).await? {
         Some(found) if found.spec.is_listed() => Ok(()),

@@ -2,7 +2,7 @@
 
 use scp_client::v1::StaffOnly;
 
-/// The ids of the options, for a group of arguments.
+/// The clap ids of the staff options, for use in an argument group.
 pub const STAFF_OPTIONS: [&str; 3] = ["staff_group", "staff_network", "no_staff_only"];
 
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ impl StaffOptions {
         Some(change).filter(|it| *it != StaffOnly::default())
     }
 
-    /// Returns the changed rule for a new application that inherits one.
+    /// Merges these options into the staff-only rule that a new application inherits. The options take precedence.
     pub fn change_over(&self, inherited: Option<StaffOnly>) -> Option<StaffOnly> {
         match (self.change(), inherited) {
             (Some(own), Some(other)) => Some(StaffOnly {
@@ -37,7 +37,7 @@ impl StaffOptions {
     }
 }
 
-/// Describes who is admitted.
+/// Describes who may access a site under this staff-only rule.
 pub fn describe(rule: Option<&StaffOnly>) -> String {
     let Some(StaffOnly { groups, networks }) = rule else { return "everybody".into() };
     let part = |label: &str, list: &Option<Vec<String>>| {

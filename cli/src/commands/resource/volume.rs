@@ -248,8 +248,8 @@ async fn vm_of(app: &App, volume: &str) -> Result<Option<String>> {
     Ok(found.spec.vm.map(|vm| vm.id))
 }
 
-/// Whether the volume may have been created from this image; false only if it is known not to be. Servers of
-/// release 0.2 refuse the field `revert`, and revert a volume of another image without it.
+/// Whether the volume may have been created from this image; false only if it certainly was not. Reverting to
+/// any other image does not need the request field `revert`, which release 0.2 rejects.
 async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
     let client = app.client().await?;
     let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?;
@@ -258,7 +258,7 @@ async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
     Ok(wanted.map_or(true, |wanted| wanted.id == origin.id))
 }
 
-/// Fails if another running guest has the volume, so that it does not lose a disk to this VM.
+/// Fails if the volume is attached to another running VM, which would lose the disk if it were attached to `vm`.
 async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
     let client = app.client().await?;
     let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?.spec;
@@ -284,7 +284,8 @@ async fn show_created(app: &App, order: &VolumeCreate, made: Resource<Volume>) -
     app.out.data(&made, super::show)
 }
 
-/// Creates a volume from an image that was made for it. An encrypted volume copies the data, and the image is deleted.
+/// Creates a volume from an image that exists only for this purpose. If the volume is encrypted, it copies
+/// the image's data, and the image is then deleted.
 pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) -> Result<()> {
     let client = app.client().await?;
     let mut made = client.create_resource::<Volume>(order).await?;

@@ -14,8 +14,8 @@ use crate::{
     terminal, wait,
 };
 
-/// Repairs count as finished when none has succeeded for this long. This allows for starting the head of a
-/// volume without a VM.
+/// Block repairs count as finished when none has succeeded for this long. The time allows for starting the
+/// volume's head, which is not running if no VM uses the volume.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(30);
 
 fn sum(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> u64 {
@@ -145,7 +145,7 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
 pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()> {
     terminal::confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes)?;
     let (client, mut zeroed) = (app.client().await?, ZeroedBlocks::default());
-    // Blocks that were zeroed before a failure are printed too.
+    // Defer any error, so that the blocks zeroed before it are still printed.
     let result = loop {
         match client.zero_damaged_blocks(name, app.within(name).as_deref()).await {
             Ok(next) if !next.offsets.is_empty() => zeroed.offsets.extend(next.offsets),

@@ -1,4 +1,4 @@
-//! `scpctl restore city`, and the start of the recovery by the last new server.
+//! `scpctl restore city`, and the automatic recovery once a rebuilt city's servers are ready.
 
 use scp_client::{
     client::{Client, ClientError},
@@ -37,7 +37,8 @@ async fn has_target(app: &App) -> bool {
     targets.await.is_ok_and(|it| !it.items.is_empty())
 }
 
-/// Reports that this server has its disks. In a rebuilt city, prints what happens next.
+/// Reports to the city that this server has added its disks. If the city is being rebuilt from backups,
+/// prints the next step of the recovery.
 pub(crate) async fn report_ready(app: &App) {
     let readiness = async { Client::unix(app.socket())?.report_ready().await };
     app.out.talk(match readiness.await {
@@ -49,7 +50,7 @@ pub(crate) async fn report_ready(app: &App) {
             format!("The recovery of the data starts when {count} more {servers} joined. To start it now: scpctl restore city")
         }
         Ok(_) => return,
-        // Release 0.3 lacks the route.
+        // Release 0.3 has no API route for this report.
         Err(ClientError::Problem(problem)) if matches!(problem.status, 404 | 405) => return,
         Err(_) if !has_target(app).await => return,
         Err(error) => format!("warning: {error}. If the city awaits its recovery, start it: scpctl restore city"),

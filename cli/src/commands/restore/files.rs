@@ -86,7 +86,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         saved = receiver.save(&args.into, Path::new(&name)) => saved,
     };
     spinner.finish_and_clear();
-    // The dot keeps a name that starts with a dash from looking like an option.
+    // Prefix the path with `./`, so that a name starting with a dash is not taken for an option in the suggested command.
     let local: PathBuf = Path::new(".").join(&args.into).join(name).components().collect();
     report(args, &origin, &saved?, &local.to_string_lossy(), app)
 }
@@ -100,7 +100,7 @@ async fn interrupted() -> std::io::Result<()> {
     }
 }
 
-/// The last component of the path. A root is named after its object.
+/// The local name for a restored path: its last component or, for the root directory, the name of the backed-up object.
 fn local_name(path: &str, origin: &FilesOrigin) -> String {
     let windows = from_windows(path).filter(|_| matches!(origin.kind.as_str(), "vm" | "volume"));
     let names = [windows.as_deref().unwrap_or(path), origin.name.as_str()];
@@ -125,8 +125,8 @@ fn report(args: &Files, origin: &FilesOrigin, saved: &Saved, local: &str, app: &
         format!("Saved {} ({}) as {}.\n", count(saved.files, "file"), bytes(saved.size_bytes), clean(local));
     app.out.data(&json!({ "backup": origin, "path": local, "saved": saved }), |_| line)?;
     if origin.kind == "app" && !origin.deleted {
-        // Suggest the id where the name could select another application, since the suggested command has no
-        // `--project`.
+        // The suggested command has no `--project`, so use the application's id if its name could refer to
+        // another application.
         let is_plain = app.global.project.is_none() && args.name == origin.name;
         let name = if is_plain { &origin.name } else { &origin.id };
         let (local, path) = (quoted(local), quoted(&args.path));

@@ -1,4 +1,4 @@
-//! Restores one object, or proves that it can be restored.
+//! Restores one object, or runs a test restore of it.
 
 use scp_client::v1::{BackupProve, BackupRestore, BackupRestored, Operation, Time};
 

@@ -27,7 +27,7 @@ pub struct FirstDisks {
 pub struct ConfirmedDisks(Vec<String>);
 
 impl FirstDisks {
-    /// Checks the disks before the server enters a city.
+    /// Checks the disks given with `--disk` before the server creates or joins a city.
     pub async fn confirm(&self, local: &Local) -> Result<ConfirmedDisks> {
         let devices = if self.disk.is_empty() { Vec::new() } else { local.devices().await? };
         let mut names = Vec::new();

@@ -70,7 +70,7 @@ const PROJECTS: &str = "quota usage.resources resources.kind";
 const ENCRYPTION: &str = "volumes databases servers.node.name ~servers.share_fault";
 const TUNNELS: &str = "encryption nodes.node.name nodes.driver";
 
-/// A client that reads one node's own state, after a check that the caller is an administrator.
+/// Checks that the caller is an administrator, and returns a client that reads from one node's local state, without a quorum.
 pub async fn connect(app: &App, deadline: Duration) -> Result<Client> {
     let client = within(deadline, app.client()).await?.clone();
     if client.is_for_another_city() {
@@ -92,7 +92,7 @@ pub async fn connect(app: &App, deadline: Duration) -> Result<Client> {
     Ok(client)
 }
 
-/// The items, and a description of how current they are.
+/// Collects the bundle's files from the API. Also returns a description of how current the data is.
 pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String) {
     let state = match client.last_age_ms() {
         u64::MAX => "from a node that has had no quorum since it started".to_owned(),
@@ -127,8 +127,8 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
     (items, state)
 }
 
-/// Fetches recent events. Keeps the message only for some kinds of subject, because the others can name
-/// people, or repeat what they typed.
+/// Fetches recent events. Messages are kept only for some kinds of object, because events about other kinds
+/// can contain user names or user input.
 async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     const SUBJECTS_WITH_SENTENCE: [&str; 5] = ["node", "vm", "volume", "image", "database"];
     let query = v1::EventQuery { newest: true, limit: Some(v1::LIMIT_MAX), ..v1::EventQuery::default() };
@@ -168,7 +168,7 @@ impl<'a> ApiReader<'a> {
         self.item(T::PATH, allowed, all(move |query| self.client.list_resources::<T>(query)))
     }
 
-    /// Each server reports its own block devices. The status tells which servers cannot.
+    /// Collects the city's status and each server's list of block devices. The status shows which servers cannot be queried.
     async fn status_and_devices(self) -> Vec<Item> {
         let status = within(self.deadline, async { Ok(self.client.status().await?) }).await;
         let devices = status.iter().flat_map(|status| &status.nodes).map(|node| async move {
@@ -184,7 +184,7 @@ impl<'a> ApiReader<'a> {
     }
 }
 
-/// A response as a file with only the allowed fields.
+/// Converts an API response to a JSON file of the bundle, with only the fields listed in `allowed`.
 pub fn json_item<T: Serialize>(name: String, allowed: &str, response: &Result<T>) -> Item {
     let content = response.as_ref().map_err(reason).and_then(|response| {
         let value = serde_json::to_value(response).map_err(|error| error.to_string())?;
@@ -206,7 +206,7 @@ fn rule(word: &str) -> Rule<'_> {
     }
 }
 
-/// The allowed part of a value. `rules` are those whose paths lead to the value.
+/// Returns the part of a JSON value that the allow-list permits. The paths in `rules` are relative to this value.
 fn filter(value: &Value, rules: &[Rule]) -> Option<Value> {
     match value {
         Value::Null => None,

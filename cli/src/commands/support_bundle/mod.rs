@@ -36,7 +36,8 @@ use crate::{
 /// Deadline for collecting one item. It is longer than the client waits for one unresponsive node, so that it
 /// can still try the next.
 const ITEM_DEADLINE: Duration = Duration::from_secs(15);
-/// The error code for a caller without a context. On a server it means that the socket of `scpd` is absent too.
+/// The error code when `scpctl` has no saved context to connect with. On a server, it implies that the
+/// fallback, `scpd`'s socket, is missing too.
 const NO_CONTEXT: &str = "no_context";
 const EXTENSION: &str = ".tar.zst";
 
@@ -181,7 +182,7 @@ fn pack(folder: &str, index: &str, items: &[Item]) -> io::Result<Vec<u8>> {
     archive.into_inner()?.finish()
 }
 
-/// Refuses before the collection what [`write_new`] would refuse after it.
+/// Fails early if [`write_new`] would reject this path, so that the bundle is not collected in vain.
 fn check_destination(file: &Path) -> Result<()> {
     if files::is_stdin(file) {
         return match io::stdout().is_terminal() {

@@ -28,9 +28,9 @@ const PRIVATE_FIELDS: &[&str] = &[
     "actor",
     "record",
 ];
-/// A secret follows these texts.
+/// Text patterns that are followed by a secret.
 const SECRET_STARTS: &[&str] = &["bearer ", "-----begin", "identified by", "password '", "scp-sealed-"];
-/// A message with one of these words can go on to quote a tenant's software.
+/// Words which indicate that the rest of a message may quote output of a tenant's software.
 const TENANT_WORDS: &[&str] = &[
     "app",
     "application",
@@ -55,22 +55,22 @@ pub fn secrets(text: &str) -> String {
     cut(text, None)
 }
 
-/// Keeps only the platform's own words, which precede the first colon or quotation.
+/// Truncates a message at its first colon or quotation mark, because the rest may quote another program.
 pub fn headline(text: &str) -> String {
     cut(text, quotation(text, 0))
 }
 
-/// As [`secrets`]. A message about a tenant's software also ends at the next colon or quotation.
+/// Redacts like [`secrets`]. If the message mentions a tenant's software, also truncates it at the next colon or quotation mark.
 pub fn message(text: &str) -> String {
     cut(text, tenant_word(text).and_then(|at| quotation(text, at)))
 }
 
-/// The log of `scpd`, in text or JSON form. It omits debug records, successful reads through the API, and the further
-/// lines of a redacted record.
+/// Redacts `scpd`'s log, in text or JSON form. Omits debug records, successful API reads, and the
+/// continuation lines of a redacted record.
 pub fn log(text: &str) -> String {
     let text = anstream::adapter::strip_str(text).to_string();
     let mut kept = String::new();
-    // The log may start in the middle of a record.
+    // Drop leading continuation lines, because the log may start in the middle of a record that needs redaction.
     let mut keeps_next_line = false;
     for line in text.lines() {
         let line = from_json(line).unwrap_or_else(|| line.to_owned());
@@ -109,14 +109,15 @@ fn from_json(line: &str) -> Option<String> {
     }
     text +=
         &format!("{}: {}", plain(&record["target"]), fields.get("message").map(plain).unwrap_or_default());
-    // The fields that name the subject must precede those that quote an error.
+    // Put the fields that quote an error last. Redaction cuts off the rest of the line there, and the fields
+    // that identify the object should survive.
     let mut fields: Vec<_> = fields.iter().filter(|(name, _)| *name != "message").collect();
     fields.sort_by_key(|(name, _)| ["error", "why", "cause", "detail", "reason"].contains(&name.as_str()));
     text.extend(fields.into_iter().map(|(name, value)| format!(" {name}={}", plain(value))));
     Some(text)
 }
 
-/// Ends the text at `end` or at its first secret, and masks single words in the rest.
+/// Truncates the text at `end` or at its first secret, and masks sensitive words in the part that is kept.
 fn cut(text: &str, end: Option<usize>) -> String {
     let end = [end, secret_start(text), text.find('\n')].into_iter().flatten().min();
     let kept: Vec<String> = text[..end.unwrap_or(text.len())].split(' ').map(mask).collect();
@@ -147,8 +148,8 @@ fn tenant_word(text: &str) -> Option<usize> {
     None
 }
 
-/// Where quoted text can start, from `from` on: at an opening quotation mark, or after a colon. The colon of a logged
-/// command's field, as in `node: NodeId(7)`, does not count.
+/// Finds the first position from `from` on at which quoted text may start: an opening quotation mark, or
+/// after a colon. Ignores the colon after a field name in a logged command, as in `node: NodeId(7)`.
 fn quotation(text: &str, from: usize) -> Option<usize> {
     let rest = &text[from..];
     let is_id = |at: &usize| rest[*at..].split(' ').next().is_some_and(|word| word.contains("Id("));

@@ -31,7 +31,7 @@ const FACTS: &[(&str, &str, &str)] = &[
     ("processes", ALWAYS, "ps -eo pid,ppid,stat,pcpu,rss,etime,wchan:24,comm"),
     ("block-devices", ALWAYS, "lsblk -o NAME,TYPE,SIZE,ROTA,RO,FSTYPE,MODEL,MOUNTPOINT"),
     ("raid", "/proc/mdstat", "cat /proc/mdstat"),
-    // List the types explicitly, because a mounted share whose server is down would block `df`.
+    // Restrict `df` to local file system types, because it would hang on a mounted share whose server is down.
     ("file-systems", ALWAYS, "df -h --output -t ext4 -t xfs -t btrfs -t zfs -t vfat -t tmpfs -t overlay"),
     ("addresses", ALWAYS, "ip -statistics address"),
     ("routes", ALWAYS, "ip route show table all"),
@@ -44,7 +44,7 @@ const FACTS: &[(&str, &str, &str)] = &[
         "systemctl show scpd -p ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp",
     ),
 ];
-/// Like `FACTS`, for commands whose output has free text.
+/// Like `FACTS`, for commands whose output has free text and must be redacted.
 const TEXTS: &[(&str, &str, &str)] = &[
     ("scpd-flags", flags::FILE, "sed -n /^SCPD_FLAGS=/p /etc/default/scpd"),
     ("scpd-starts", SYSTEMD, "journalctl --no-pager -o short-iso -n 500 -u scpd -t systemd"),
@@ -80,7 +80,7 @@ async fn run_all(
     join_all(items).await
 }
 
-/// The local API's view of this node and of the others' Raft logs, and the log of `scpd`.
+/// Collects `scpd`'s log and, from its local API, this node's status and its view of the other nodes' Raft logs.
 async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
     let (status, raft) = tokio::join!(
         within(deadline, async { app.local()?.status().await }),

@@ -19,15 +19,15 @@ fn service(address: Ipv4Addr, port: u16, outside: BTreeSet<IpRange>) -> Service 
     Service { address: address.into(), first_port: port, last_port: port, outside }
 }
 
-/// Returns the service of a private load balancer that has no VIP port.
+/// Returns the network service of a private load balancer that has its own address instead of a virtual IP (VIP) port.
 pub(super) fn at_own_address(resource: &Resource) -> Option<Service> {
     let balancer = LoadBalancer::of(&resource.spec).filter(|it| it.vip_port().is_none())?;
     Some(service(balancer.private_address()?.1, balancer.private_port()?, BTreeSet::new()))
 }
 
 impl Builder<'_> {
-    /// Returns the services of the load balancers whose VIP is this port. If this node is the port's
-    /// entrance, also forwards their TCP ports, and no others, from the port's floating IP.
+    /// Returns the network services of the load balancers whose virtual IP is on this port. If this node
+    /// answers for the port's floating IP, also forwards exactly the balancers' TCP ports from that address.
     pub(super) fn listeners(&mut self, id: ResourceId, port: &Port) -> Vec<Service> {
         let state = self.state;
         let numbers: Vec<u16> = state.balancers_at(id).filter_map(|(_, it)| it.private_port()).collect();

@@ -1,7 +1,7 @@
 //! Derives a node's desired network configuration from the state: everything behind each router with a port of a VM placed here.
 //! The function is pure and always returns the full configuration, which the driver compares with the actual one.
 //!
-//! A port follows its VM's grant, so a node whose grant has ended loses the traffic as soon as the other nodes learn of that.
+//! A port follows its VM's placement, so the VM's former node loses the traffic as soon as the other nodes learn of that.
 
 mod balancers;
 
@@ -75,13 +75,13 @@ fn router_address(state: &State, me: NodeId, uplinks: &[ResourceId]) -> Option<O
     Some(OwnFloating { address, uplink, ports: crate::routing::ports(state) })
 }
 
-/// The number of the router that a network is behind.
+/// The number that identifies the tenant router to which a network is connected.
 pub(crate) fn router_of(state: &State, network: ResourceId) -> Option<NetNumber> {
     Domain::around(state, network).map(|domain| domain.number)
 }
 
-/// The networks that this node must set up, each with its router's number: networks that have a port or an
-/// entrance here, and all networks that a router joins to them.
+/// The networks that this node must set up, each with its router's number. These are the networks that have a
+/// port on this node or receive external traffic through it, and all others on the same routers.
 pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
     let domains = domains_here(state, me);
     domains.values().flat_map(|it| it.networks.iter().map(|network| (*network, it.number))).collect()
@@ -110,8 +110,8 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
 }
 
-/// Whether external clients reach the database through this node. Every node runs a database proxy, so any
-/// one node that is up suffices.
+/// Whether this node answers for the database's external address. The node need not host a member, because
+/// every node runs a database proxy.
 fn is_entered_here(state: &State, me: NodeId, id: ResourceId, database: &Database) -> bool {
     database.outside.is_some() && state.entrance(id) == Some(me)
 }
@@ -206,7 +206,7 @@ impl Builder<'_> {
         self.router.inner_ranges = pairs.map(|pair| pair.range).filter(is_inner).chain(routed).collect();
     }
 
-    /// Records the IPv4 addresses that are an allowed address pair of several ports in the network.
+    /// Records the IPv4 addresses that several ports of the network may use, because each lists them as an allowed address pair.
     fn add_shared(&mut self, network: ResourceId) {
         let users = self.state.users_of(ResourceKey { kind: Kind::Network, id: network });
         let mut seen = BTreeSet::new();
@@ -249,9 +249,9 @@ impl Builder<'_> {
         pairs.filter(is_usable).collect()
     }
 
-    /// Returns an allowed address pair's address if other nodes should deliver its traffic to the pair's
-    /// port. That requires a single address in one of the network's subnets that no VM, instance or service
-    /// uses.
+    /// Returns the address of an allowed address pair if other nodes should route it to the port that lists
+    /// the pair. `range` must be a single address in one of the network's subnets, and not be used by a VM,
+    /// instance or service.
     fn delivered(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
         let state = self.state;
         let address =
@@ -272,8 +272,7 @@ impl Builder<'_> {
             .then_some(address)
     }
 
-    /// Adds the floating IPs that have port forwards, which are served by this node or by their entrance
-    /// node.
+    /// Adds the floating IPs that have port forwards, whether this node or another one answers for them.
     fn forward(&mut self, domain: &Domain) {
         let Some(joined) = domain.networks.first().map(|network| self.state.joined_by(*network)) else {
             return;
@@ -392,8 +391,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns the services through which guests reach a database, and external clients too if they enter
-    /// through this node.
+    /// Returns the network services through which guests reach a database. They also serve external clients
+    /// if this node answers for the database's external address.
     fn services(&mut self, id: ResourceId, database: &Database) -> Vec<Service> {
         let ports = [0, 1].map(|further| database.engine.port() + further);
         let outside =
@@ -415,7 +414,7 @@ impl Builder<'_> {
         database.addresses.iter().map(service).collect()
     }
 
-    /// The portal of an iSCSI export, on the one node that serves its volume.
+    /// Returns the network service for an iSCSI export's portal, if this node serves the exported volume.
     fn portal(&mut self, export: &IscsiExport) -> Option<Service> {
         let (external, address) =
             export.portal().filter(|_| self.state.server_of(export.volume) == Some(self.me))?;
@@ -431,7 +430,7 @@ impl Builder<'_> {
         })
     }
 
-    /// Returns the index of the policy that combines the rules of the port's security groups.
+    /// Returns the index of the firewall policy that combines the rules of the port's security groups.
     fn policy(&mut self, port: &Port) -> usize {
         let policy = if scp_mutant::on("groups-admit-everybody") {
             everybody()
@@ -458,8 +457,8 @@ impl Builder<'_> {
         Some(Floating { address: floating.address?, uplink, leads_to: LeadsTo::Port(floating.target(port)?) })
     }
 
-    /// If a port only reserves an address, routes its floating IP to the guest that has this address as an
-    /// allowed address pair.
+    /// Handles ports that only reserve an address, such as a virtual IP. Such a port's floating IP is routed
+    /// to the guest that lists the reserved address as an allowed address pair.
     fn floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
         let addresses: BTreeSet<IpAddr> =
             pairs.iter().filter_map(|(range, _)| self.delivered(network, *range)).collect();

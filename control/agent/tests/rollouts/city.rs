@@ -37,7 +37,7 @@ pub struct ControlPlane {
     pub started: Vec<EnsureInstance>,
     /// How many steps the scheduler has taken.
     pub steps: usize,
-    /// The fewest healthy instances that got requests in any second. Tests reset it.
+    /// The lowest number of healthy, serving instances seen in any simulated second. Tests reset it before a measurement.
     pub fewest: usize,
     uploads: u128,
 }
@@ -148,7 +148,7 @@ impl ControlPlane {
         self.ask(Command::MarkNodeUp(MarkNodeUp { node }));
     }
 
-    /// Runs until the scheduler has taken no step for 15 seconds, which is longer than a drain.
+    /// Runs until the scheduler has been idle for 15 seconds, which is longer than an instance takes to drain.
     pub fn settle(&mut self) {
         for _ in 0..20 {
             let before = self.steps;
@@ -170,7 +170,8 @@ impl ControlPlane {
         panic!("not within five minutes: {:#?}", self.town.state.apps);
     }
 
-    /// Runs the city for `seconds`. Every plan must be accepted, because nothing changes before it is applied.
+    /// Runs the city for `seconds`. The state must accept every command of the scheduler, because in this
+    /// test nothing changes between planning and applying it.
     pub fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.town.pass_ms(1_000);

@@ -47,7 +47,8 @@ fn server(city: &ControlPlane) -> String {
     city.town.node_name(city.town.state.server_of(FILES).expect("the share is served")).to_owned()
 }
 
-/// Runs for a minute, and checks each second that the sandboxes which use the files are of one release, on the share's server.
+/// Runs for a minute. Checks each second that all sandboxes using the persistent files belong to the same
+/// release and run on the share's server.
 fn run_checked(city: &mut ControlPlane) {
     for _ in 0..60 {
         city.run(1);

@@ -42,7 +42,8 @@ impl Offsets {
         minute.saturating_add_signed(i64::from(offset_s / 60))
     }
 
-    /// The latest local time that the clock had shown before this minute.
+    /// The highest local time reached before this UTC minute. Just after the clocks were set back, it is
+    /// later than the current local time.
     fn reached_before(self, minute: u64) -> u64 {
         let change = minute.min(self.changed_at.0 / MINUTE_MS);
         self.local(minute.saturating_sub(1)).max(self.local(change.saturating_sub(1)))
@@ -57,7 +58,8 @@ pub struct Schedule {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Both day fields are restricted, so a match in either suffices.
+    /// Whether both the day of the month and the day of the week are restricted. As in crontab(5), a day then
+    /// needs to match only one of them.
     is_either_day: bool,
 }
 
@@ -85,7 +87,7 @@ impl FromStr for Schedule {
             hours: field(hour, "hour", 0..=23, &[])?,
             days: field(day, "day", 1..=31, &[])?,
             months: field(month, "month", 1..=12, &MONTHS)?,
-            // 7 is Sunday, too.
+            // Cron accepts both 0 and 7 for Sunday, so copy bit 7 to bit 0.
             weekdays: weekdays | weekdays >> 7,
             is_either_day: !day.starts_with('*') && !weekday.starts_with('*'),
         })

@@ -50,8 +50,8 @@ pub const CODE_DIR: &str = "/app";
 pub const INSTANCES_MAX: u8 = 50;
 /// Default memory of each instance.
 pub const MEMORY_MIB: u64 = 512;
-/// Default memory of a member of a database that a push creates. Thirty applications fit on three servers of
-/// 24 GiB.
+/// Default memory of each database member when a push creates the database. It is small enough for thirty
+/// applications to fit on three servers of 24 GiB.
 pub const DATABASE_MEMORY_MIB: u64 = 256;
 /// A release fails when no node has been able to take any of its instances for this long.
 pub const PLACEMENT_MINUTES_MAX: u64 = 10;
@@ -98,7 +98,8 @@ pub struct Template {
     pub memory_mib: u64,
     /// The most vCPUs that an instance can use. None are reserved on its node.
     pub vcpus: u64,
-    /// At most one binding per engine, because each engine has one port at `localhost`.
+    /// The bound databases. There is at most one per engine, because the application reaches each at the
+    /// engine's standard port on `localhost`.
     pub databases: BTreeMap<Engine, Binding>,
     pub mounts: Vec<Mount>,
     /// Number of restarts requested so far.
@@ -132,7 +133,7 @@ impl Template {
         self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))
     }
 
-    /// The share on whose server the instances run.
+    /// The share whose file system the instances use directly, if any. They must run on the node that serves it.
     pub fn local_share(&self) -> Option<ResourceId> {
         self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
     }
@@ -158,12 +159,12 @@ impl Default for Scale {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CronJob {
-    /// A [`cron::Schedule`]; from level 4 on, possibly [with a time zone](cron::split_zone).
+    /// A [`cron::Schedule`]. From format level 4 on, it may start [with a time zone](cron::split_zone).
     pub schedule: String,
     pub command: String,
 }
 
-/// One sandbox of an application. It never moves: its replacement has another epoch.
+/// Identifies an application instance. An instance never moves between nodes; its replacement has a new epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceKey {
     pub app: ResourceId,
@@ -177,7 +178,7 @@ impl InstanceKey {
         format!("scp-instance-{}", self.epoch.0)
     }
 
-    /// The id of the archive that the instance produces if it is a build.
+    /// For an instance that runs a build, the id of the archive that stores the build's result.
     pub fn archive(self) -> ImageId {
         ImageId::from_u128(self.app.0.as_u128() ^ u128::from(self.epoch.0))
     }
@@ -250,17 +251,18 @@ pub struct Program {
     pub writable: BTreeSet<String>,
     /// Settings of `php.ini`.
     pub php_settings: BTreeMap<String, String>,
-    /// The web server in the sandbox uses TLS itself, for rewrite rules that test `%{HTTPS}`.
+    /// Whether the web server inside the sandbox also uses TLS, so that Apache rewrite rules that test `%{HTTPS}` work.
     pub has_inner_tls: bool,
     pub health: HealthCheck,
     /// Paths in the package that were overwritten with the user's local files. These usually hold passwords,
-    /// so they are not published.
+    /// so they are omitted when the release is published in the catalog.
     pub overlays: BTreeSet<String>,
     /// If true, an OCI image runs with its own configuration and file owners. If false, it runs as user 1000,
     /// as in release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub honours_image: bool,
-    /// If `None`, private files are served and the prefix is a link, as in release 0.3.
+    /// Rules for which files are served over HTTP. `None` selects the behaviour of release 0.3: private files
+    /// are served too, and the URL prefix is implemented as a symbolic link.
     #[serde(default, with = "Since::<4>")]
     pub serving: Option<serving::Serving>,
     /// The settings that users have set explicitly. Maps each `scp.toml` key to the name of the file that set
@@ -276,7 +278,7 @@ pub struct Program {
     pub packages: BTreeSet<String>,
     #[serde(default, with = "Since::<4>")]
     pub services: BTreeMap<Name, service::Service>,
-    /// The host names at which services with images reach the bound databases.
+    /// The host names under which Compose services reach the application's bound databases.
     #[serde(default, with = "Since::<4>")]
     pub database_hosts: BTreeSet<Name>,
 }
@@ -322,9 +324,9 @@ impl Default for HealthCheck {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthKind {
-    /// The application's first page has a status below 500, and is not an empty 200 of PHP.
+    /// The application's start page returns an HTTP status below 500. For PHP, an empty page with status 200 counts as a failure.
     Automatic,
-    /// This path has a status of 2xx or 3xx.
+    /// An HTTP request for this path returns a status of 2xx or 3xx.
     Http { path: String },
     /// The port accepts connections.
     Port,
@@ -351,13 +353,13 @@ pub struct Binding {
     pub user: Name,
     pub password: String,
     pub schema: Name,
-    /// If set, the sandbox accepts any user name, password and database name, and replaces them with the
-    /// three fields above.
+    /// If set, the application may log in with any user name, password and database name. They are replaced
+    /// with those of this binding.
     pub accepts_any_login: bool,
     /// URL scheme of `DATABASE_URL`; defaults to `postgresql` or `mysql`.
     pub scheme: Option<String>,
-    /// If the database is a restored copy, the host names of its originals. In the sandbox these names
-    /// resolve to `localhost`; IP addresses in the list are made unreachable instead.
+    /// For a restored copy of a database, the hosts of the original, which the application must not reach. In
+    /// the sandbox, host names in this list resolve to `localhost`, and IP addresses are made unreachable.
     #[serde(default, with = "Since::<4>")]
     pub former_hosts: Vec<String>,
 }

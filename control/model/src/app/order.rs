@@ -26,9 +26,10 @@ pub struct EnsureInstance {
     pub label: String,
     pub release: u64,
     pub work: Work,
-    /// The file in the image store: a tar archive, compressed with zstd, of the package or of a build's result.
+    /// Digest of the application's code in the image store: a tar.zst of the package or of its build's result.
     pub code: Digest,
-    /// The archive of the instance's [root](Program::root_spec). If `None`, the node's packages are used.
+    /// The archive of the instance's [root file system](Program::root_spec). If `None`, the instance runs on
+    /// the node's installed packages.
     pub root: Option<Digest>,
     pub program: Program,
     /// The complete environment, except for what the runtime adds.
@@ -39,16 +40,18 @@ pub struct EnsureInstance {
     /// At most one binding per engine.
     pub databases: BTreeMap<Engine, Binding>,
     pub mounts: Vec<Mount>,
-    /// The application's host names. Health checks send the first.
+    /// The application's host names. Health checks send the first one as the `Host` header.
     pub hosts: Vec<String>,
     /// The instance's NIC; `None` if it has only loopback.
     pub card: Option<InstanceCard>,
-    /// The release is live and has a database or a share, so a start that fails is probably waiting for one of them.
+    /// Set if the release is live and uses a database or share. A failed start then probably means that the
+    /// database or share is not available yet.
     #[serde(default)]
     pub waits_for_services: bool,
     #[serde(default)]
     pub persistence: Option<Persistence>,
-    /// How the release is first merged into the persistent files. If `None`, they are used as they are.
+    /// If set, the release is merged into the application's persistent files before the start, with this
+    /// conflict policy. If `None`, the files are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
     /// The instance belongs to a test restore, so it can reach neither the mail relay nor the router.
@@ -60,7 +63,7 @@ pub struct EnsureInstance {
 }
 
 impl EnsureInstance {
-    /// Returns `None` if the instance runs the application's own program.
+    /// The Compose service or worker that this instance runs; `None` if it runs the application's main program.
     pub fn own_service(&self) -> Option<&Service> {
         self.program.services.get(self.service.as_ref()?)
     }
@@ -75,13 +78,14 @@ impl EnsureInstance {
 pub enum Work {
     /// Serves requests until the instance is removed.
     Web,
-    /// Installs dependencies. It may be repeated.
+    /// Builds the release by installing its dependencies. It is safe to run more than once.
     Build(Registries),
     /// Runs a command once at most, even if the node restarts.
     Task { command: String },
     /// Waits for a user's terminal, and runs a command on it.
     Terminal { command: String },
-    /// Checks the release for conflicts with the persistent files, and copies its changed files beside them. It may be repeated.
+    /// Prepares merging a release into the persistent files: checks for conflicts, and copies the changed
+    /// files to a staging directory. It is safe to run more than once.
     Stage,
 }
 
@@ -109,8 +113,8 @@ pub struct InstanceFact {
     pub run: InstanceRun,
 }
 
-/// The run state of an instance. It has no value that changes while the instance is steady, because each
-/// change causes a report.
+/// The run state of an instance. It contains no continuously changing measurements, because every change is
+/// reported through Raft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstanceRun {
     /// A web instance that has not been healthy yet, or a build or task in progress.
@@ -125,7 +129,7 @@ pub enum InstanceRun {
         why: String,
         exit_code: Option<i32>,
     },
-    /// A web instance that gets requests although one of its services does not work, and why.
+    /// One of the web instance's services has failed, for the given reason. The instance still gets requests.
     Degraded(String),
 }
 

@@ -18,12 +18,13 @@ use crate::ResourceId;
 
 /// The directory of the share that holds the application's files.
 pub const DIRECTORY: &str = "persistent";
-/// The supervisor's port, to which the router connects for a persistent instance. The supervisor syncs files
-/// before it passes a response on.
+/// The port on which a persistent instance's supervisor proxies the router's requests. It flushes the
+/// application's files to disk before it forwards a response.
 pub const FRONT_PORT: u16 = 28080;
 /// The home directory in a persistent sandbox.
 pub const HOME_DIR: &str = "/home/user";
-/// A terminal task whose command names this file finds the application's [`FileChange`]s there, as a JSON array.
+/// Path of a JSON array with the application's [`FileChange`]s. The file is created only for a terminal task
+/// whose command mentions this path.
 pub const CHANGES_FILE: &str = "/run/scp/changes.json";
 
 /// Maps a path in the sandbox (absolute, or relative to the package) to the share's directory that stores it.
@@ -43,11 +44,12 @@ pub struct Persistence {
     pub share: ResourceId,
     pub access: FileAccess,
     pub conflicts: Conflicts,
-    /// Directories of the package that an earlier application may have had on this share. Each is mounted if the share has it.
+    /// Directories of the package for which an earlier application may have left data on this share. Each is
+    /// mounted if it exists there.
     pub inherited: BTreeSet<String>,
 }
 
-/// How instances reach the files. The state derives it from the application's scale.
+/// How instances access the persistent files. The state machine chooses this from the application's maximum number of instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileAccess {
     /// The only instance runs on the share's server, and uses its file system directly.

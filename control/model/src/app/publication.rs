@@ -1,4 +1,4 @@
-//! A release that its project offers in the city's catalog. It holds no variable's value and no login.
+//! A release that its project offers in the city's catalog. Variable values and credentials are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::{ImageId, Name, Timestamp, database::Engine};
 /// Everything that another project or city needs to run a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publication {
-    /// The release's package without its data and secrets: an archive of the application's project.
+    /// The release's package without its data and secrets, stored as an archive that the publishing project owns.
     pub package: ImageId,
     pub release: u64,
     pub description: String,
@@ -26,7 +26,7 @@ pub struct Publication {
     pub published_at: Timestamp,
 }
 
-/// A [`Binding`](super::Binding) without its database and login.
+/// A database that a published release needs: a [`Binding`](super::Binding) without a specific database or credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeededDatabase {
     pub schema: Name,

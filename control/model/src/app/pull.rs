@@ -7,10 +7,10 @@
 /// same with `@DIGEST`.
 pub const REFERENCE_FILE: &str = "image-reference";
 
-/// The variable that holds `USER@REGISTRY`. No other registry gets the login.
+/// The variable that holds the registry login, as `USER@REGISTRY`. The credentials are sent only to that registry.
 pub const USER_VARIABLE: &str = "SCP_REGISTRY_USER";
 pub const PASSWORD_VARIABLE: &str = "SCP_REGISTRY_PASSWORD";
-/// Certificates in PEM that a pull trusts, beside the server's and the city's.
+/// The variable with additional CA certificates (PEM) to trust when pulling images, besides the server's and the city's.
 pub const CA_VARIABLE: &str = "SCP_REGISTRY_CA";
 /// Application variables that are used only to pull images, and are not passed to the application.
 pub const VARIABLES: [&str; 3] = [USER_VARIABLE, PASSWORD_VARIABLE, CA_VARIABLE];

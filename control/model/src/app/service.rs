@@ -13,7 +13,8 @@ use crate::{Name, sandbox::RestartPolicy};
 pub const SERVICES_MAX: usize = 24;
 /// Default grace period for stopping a service, the same as Docker's.
 pub const STOP_GRACE_S: u32 = 10;
-/// Maximum grace period for stopping, in seconds. An instance that takes a minute to end counts as hung.
+/// Maximum grace period for stopping a service, in seconds. It must stay well below a minute, after which a
+/// stopping instance counts as hung.
 pub const STOP_GRACE_S_MAX: u32 = 30;
 /// The service name of the application's main process, when it also has workers.
 pub const WEB: &str = "web";
@@ -44,7 +45,7 @@ pub struct Service {
     /// Mounts, keyed by absolute path in the sandbox.
     pub mounts: BTreeMap<String, ServiceMount>,
     pub is_read_only: bool,
-    /// PID 1 is a program that forwards signals and reaps orphans.
+    /// Whether to run an init process as PID 1, which forwards signals and reaps zombie processes.
     pub has_init: bool,
     pub stop_signal: Option<String>,
     pub stop_grace_s: Option<u32>,
@@ -79,13 +80,13 @@ pub struct ServiceMount {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// A volume shared by all services that name it. With an empty name it is the service's own. A seeded
-    /// volume starts with the image's files.
+    /// A Compose volume, shared by all services that use the same name. If the name is empty, it is private
+    /// to this service. A seeded volume is initialised with the image's files.
     Volume {
         name: String,
         is_seeded: bool,
     },
-    /// A file or directory of the merged package; empty for the entire package.
+    /// A path in the application's package, including the application's own changes to it; empty for the entire package.
     Package(String),
     Tmpfs,
 }
@@ -161,7 +162,7 @@ pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
 }
 
 impl Program {
-    /// Whether the program consists of services with images, and has no process of its own.
+    /// Whether the application consists only of container services, as from a Compose file, and has no main process of its own.
     pub fn is_composed(&self) -> bool {
         self.runtime == Runtime::Oci && !self.services.is_empty()
     }
@@ -170,7 +171,7 @@ impl Program {
         self.services.keys().any(|it| it.as_str() == name)
     }
 
-    /// The service without which the application is unavailable.
+    /// The service that receives the application's requests, and without which the application is unavailable.
     pub fn routed_service(&self) -> Option<Name> {
         match self.is_composed() {
             true => self.services.iter().find(|(_, it)| it.http_port.is_some()).map(|(name, _)| name.clone()),
@@ -178,13 +179,13 @@ impl Program {
         }
     }
 
-    /// The service whose image runs a task that names none.
+    /// The service whose image is used for a task that does not specify a service.
     pub fn default_service(&self) -> Option<Name> {
         self.routed_service().or_else(|| self.services.keys().next().cloned()).filter(|_| self.is_composed())
     }
 
-    /// All services, including [`WEB`] beside workers. That service starts first, because it seeds the shared
-    /// directories.
+    /// All services. If the application has workers, its main process is included as [`WEB`], and starts
+    /// first because it initialises the shared directories.
     pub fn all_services(&self) -> BTreeMap<Name, Service> {
         let mut all = self.services.clone();
         if let Some(web) = self.routed_service().filter(|_| !self.is_composed()) {
@@ -201,8 +202,8 @@ impl Program {
         self.services.values().filter_map(|it| it.image.as_deref()).collect()
     }
 
-    /// Whether both programs can share one build. Of the services only the images are compared, so that a new
-    /// memory limit does not pull newer images.
+    /// Whether both programs can use the same build result. Services are compared only by image, so that
+    /// changing a setting such as a memory limit does not trigger a build that pulls newer images.
     pub fn builds_like(&self, other: &Self) -> bool {
         let rest = |it: &Self| Self { services: BTreeMap::new(), ..it.clone() };
         self.images() == other.images() && rest(self) == rest(other)

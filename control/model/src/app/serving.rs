@@ -11,7 +11,8 @@ const WELL_KNOWN: &str = ".well-known";
 /// Suffixes that may follow a private file's extension, as in `shop.sql.gz`, `debug.log.1` and `shop.db-wal`.
 /// Numeric suffixes count too.
 const ENDINGS: &str = "gz xz zst bz2 zip 7z tar wal shm journal";
-/// Suffixes that, after `.php`, make Apache send the source code. Numeric suffixes count too.
+/// Suffixes of copies of PHP files, as in `config.php.bak`. Apache would send such a file's source code
+/// instead of running it. Numeric suffixes count too.
 const COPIES_OF_CODE: &str = "txt dist sample example default new copy old bak";
 
 /// The rules that decide which of a release's files are served over HTTP.
@@ -41,7 +42,7 @@ pub enum Private {
     Hidden,
 }
 
-/// Each kind with its extensions and its complete file names, in lower case.
+/// Each kind of private file, with the extensions and the exact file names that identify it, in lower case.
 const LIST: [(Private, &str, &str); 7] = [
     (Private::Dump, "sql dump dmp pgdump", ""),
     (Private::Database, "sqlite sqlite3 db db3 s3db mdb accdb frm ibd myd myi rdb", ""),
@@ -122,7 +123,7 @@ pub fn name_pattern() -> String {
 }
 
 impl Serving {
-    /// Whether the owner allows a file. `path` is relative to the package, or absolute.
+    /// Whether the application's owner has explicitly allowed serving this file. `path` is relative to the package, or absolute.
     pub fn allows(&self, path: &str) -> bool {
         let covers = |allowed: &String| match allowed.strip_prefix('*') {
             Some(end) => path.ends_with(end),

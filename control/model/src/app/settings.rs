@@ -56,7 +56,7 @@ impl MailRelay {
 pub struct MailOauth {
     pub token_url: String,
     pub client_id: String,
-    /// Stored sealed in the state.
+    /// The OAuth client secret, which the state stores encrypted.
     pub client_secret: String,
     pub scope: String,
 }
@@ -82,7 +82,8 @@ pub fn without_login(url: &str) -> String {
     let place = place.split(['?', '#']).next().unwrap_or(place);
     let host = rest.split(['/', '?', '#']).next().unwrap_or(rest);
     let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
-    // An `@` in the path must not hide the host that a client connects to.
+    // If the last `@` was in the path, the text after it is not the real host. In that case show only the
+    // host that a client would connect to.
     if place.starts_with(host) && place[host.len()..].chars().next().is_none_or(|next| next == '/') {
         format!("{scheme}://{place}")
     } else {
@@ -100,15 +101,16 @@ pub struct AppSettings {
     pub wildcard: Option<Issued>,
     pub http_port: u16,
     pub https_port: u16,
-    /// The router is to have a floating IP as soon as an external network has one.
+    /// Whether the HTTP router should get a floating IP as soon as an external network has a free address.
     pub wants_address: bool,
-    /// The router's external network and address. Assigned in `apply` if left open.
+    /// The HTTP router's external network and floating IP. If `None` while `wants_address` is set, the state
+    /// machine assigns them.
     pub address: Option<(ResourceId, Ipv4Addr)>,
     pub mail: Option<MailRelay>,
     pub acme: Option<Acme>,
     pub registries: Registries,
-    /// Root file systems that an administrator has added. Each replaces the root that the city would build
-    /// under that name.
+    /// Runtime root file systems that an administrator has uploaded. Each is used instead of the one of the
+    /// same name that the city would build.
     pub roots: BTreeMap<Name, AddedRoot>,
     /// Proxy for all traffic that leaves the city, not only that of applications.
     #[serde(default, with = "Since::<4>")]
@@ -167,7 +169,7 @@ pub struct Acme {
     /// The URL of the ACME directory.
     pub directory: String,
     pub contact: Option<String>,
-    /// PEM of the CA that signed the directory's own certificate; if `None`, the system's CAs are trusted.
+    /// PEM of the CA that signed the ACME server's TLS certificate; if `None`, the system's CAs are trusted.
     pub root: Option<String>,
     /// The account's credentials, once the leader has registered one.
     pub account: Option<String>,
@@ -185,7 +187,7 @@ pub struct Acme {
 }
 
 impl Acme {
-    /// The project to which a host name is assigned. The longest match applies.
+    /// The project to which an administrator has assigned this host name. If several configured domains match, the longest wins.
     pub fn owner_of(&self, host: &str) -> Option<ProjectId> {
         let parents = host.match_indices('.').map(|(at, _)| &host[at + 1..]);
         std::iter::once(host).chain(parents).find_map(|name| self.names.get(name).copied())
@@ -217,7 +219,7 @@ impl std::fmt::Debug for MacKey {
     }
 }
 
-/// The primary DNS server that takes the records of DNS-01 challenges, by RFC 2136.
+/// The primary DNS server to which the records for ACME's DNS-01 challenges are sent as dynamic updates (RFC 2136).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsUpdates {
     pub host: String,
@@ -229,14 +231,14 @@ pub struct DnsUpdates {
 pub struct WildcardOrder {
     /// When the certificate was requested; `None` once ACME has issued it.
     pub pending_since: Option<Timestamp>,
-    /// When the last order failed, and why.
+    /// When the last ACME certificate order failed, and why.
     pub failure: Option<(Timestamp, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedRoot {
     pub archive: ImageId,
-    /// The root no longer gets security updates.
+    /// Whether security updates for this root file system have ended.
     pub is_end_of_life: bool,
 }
 
@@ -258,7 +260,7 @@ pub struct AppSupport {
     /// The node's instances that run programs or libraries which a package update has replaced.
     #[serde(default, with = "Since::<4>")]
     pub outdated: BTreeSet<Epoch>,
-    /// The shares and exported volumes whose server the node has recently been unable to start.
+    /// The shares and exported volumes whose NFS or iSCSI server recently failed to start on this node.
     #[serde(default, with = "Since::<4>")]
     pub unserved: BTreeSet<ResourceId>,
 }
@@ -276,15 +278,15 @@ impl AppSupport {
         self.suite.as_deref().unwrap_or(Suite::Bookworm.codename()) == suite.codename()
     }
 
-    /// Whether the node's installed packages provide the recipe's language version. The OS release is ignored
-    /// for Node.js, which is often installed from its upstream packages.
+    /// Whether the node's installed packages provide the same language version as the root file system that `recipe`
+    /// describes. The OS release is ignored for Node.js, which is often installed from its upstream packages.
     pub fn has_language(&self, recipe: &Recipe) -> bool {
         let Software::Language(runtime) = recipe.software else { return false };
         let has_version = self.runtimes.get(&runtime).is_some_and(|it| recipe.has_version(it));
         has_version && (self.is_of(recipe.suite) || runtime == Runtime::Node)
     }
 
-    /// Whether the node's own packages can run a program without changing its version.
+    /// Whether the node's installed packages provide the runtime version that the program needs.
     pub fn serves(&self, program: &Program) -> bool {
         let is_installed = self.runtimes.contains_key(&program.runtime);
         match program.root_spec() {

@@ -31,7 +31,7 @@ pub struct AppStatus {
     pub instances: BTreeMap<Epoch, Instance>,
     /// Tasks, keyed by number, starting at 1.
     pub tasks: BTreeMap<u64, Task>,
-    /// For each cron job: runs that were due up to this time have been handled.
+    /// For each cron job, the time up to which its scheduled runs have been handled.
     pub cron_handled: BTreeMap<Name, Timestamp>,
     /// Failed starts of the live release's instances since the last successful one.
     pub failures: Option<Failures>,
@@ -44,13 +44,13 @@ impl AppStatus {
         all.filter(move |(_, it)| it.release == release && it.is_web() && it.draining_since.is_none())
     }
 
-    /// The release that the application's template describes.
+    /// The newest release, which matches the application's current template.
     pub fn newest(&self) -> Option<&Release> {
         self.releases.get(&self.next.or(self.live)?)
     }
 
-    /// Whether a persistent release needs preparation while the live release still serves: files to stage, or
-    /// a root file system to fetch and unpack.
+    /// Whether a persistent application's new release needs preparation before the live one stops: copying
+    /// its files to the share, or fetching and unpacking a root file system.
     pub fn needs_staging(&self, release: u64) -> bool {
         let live = self.live.and_then(|live| self.releases.get(&live));
         self.releases.get(&release).zip(live).is_some_and(|(new, live)| {
@@ -80,9 +80,9 @@ pub struct Release {
     pub root: Option<ImageId>,
     pub phase: ReleasePhase,
     pub created_at: Timestamp,
-    /// While the release is being rolled out and has no instance: when it began to wait for a node.
+    /// When the release started waiting for a node. Meaningful only while it is being rolled out and has no instance.
     pub waiting_since: Timestamp,
-    /// The release's [`Job::Stage`] has succeeded.
+    /// Whether the job that prepares the release's files for merging ([`Job::Stage`]) has succeeded.
     #[serde(default, with = "Since::<4>")]
     pub is_staged: bool,
 }
@@ -128,7 +128,7 @@ pub struct Instance {
     /// The archives that the node needs for the instance: first its code, then its root file system unless it
     /// uses the node's packages.
     pub archives: Vec<ImageId>,
-    /// The instance's port; `None` if its network was full.
+    /// The instance's network port; `None` if its network had no free address.
     pub port: Option<ResourceId>,
     pub run: InstanceRun,
     /// When `run` last changed.
@@ -153,8 +153,8 @@ impl Instance {
         matches!(self.run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
     }
 
-    /// Whether a report would change the instance. A failure is final, and a build reports its result instead
-    /// of its success.
+    /// Whether reporting `run` would change the stored instance. A failed instance never changes again.
+    /// `Succeeded` does not count for a build, which reports its result separately.
     pub fn is_news(&self, run: &InstanceRun) -> bool {
         let is_final = matches!(self.run, InstanceRun::Failed { .. });
         let fits = match run {
@@ -179,7 +179,7 @@ pub enum Job {
     Release,
     /// Runs the task with this number.
     Task(u64),
-    /// Prepares the merge of a persistent release.
+    /// Prepares merging a new release into a persistent application's files.
     Stage,
 }
 
@@ -201,7 +201,7 @@ impl Job {
     }
 }
 
-/// A command that runs once at most, with the live release.
+/// A one-off command that runs at most once, with the application's live release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// Chosen by the client, so that a repeated request starts no second task. `None` if a cron job started

@@ -9,7 +9,7 @@ use crate::{CityId, Digest, Name, ProjectId, Subject, Timestamp, vm_snapshot::Sn
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RepositoryKey {
     pub target: Name,
-    /// `None` for the city's own repository.
+    /// The project whose backups the repository holds; `None` for the city's own repository.
     pub project: Option<ProjectId>,
 }
 
@@ -37,23 +37,23 @@ pub struct BackupDescription {
     pub city: CityId,
     pub project: Option<(ProjectId, Name)>,
     pub item: SavedObject,
-    /// The objects that are backed up as part of this item: a VM's disks, and the applications whose point in
-    /// time this backup defines. An application is part of its first share, or of its project if it has no
-    /// share.
+    /// Further objects that this backup covers: a VM's disks, or applications. An application is listed in
+    /// the backup of its first share, or of its project if it has no share. That backup defines the
+    /// application's restore point.
     pub parts: Vec<SavedObject>,
     /// The point in time of the data. For a database: the end of the PITR range.
     pub at: Timestamp,
     pub chain: Option<SavedChain>,
-    /// Size including holes.
+    /// Logical size of the data, including sparse regions.
     pub size_bytes: u64,
-    /// Size excluding holes.
+    /// Size of the data, excluding sparse regions.
     pub data_bytes: u64,
     pub consistency: Option<SnapshotConsistency>,
     /// The images and archives in the backup of a project or of the city.
     pub images: BTreeSet<Digest>,
 }
 
-/// One full backup of a database, and the logs since.
+/// A database's backup chain: one full backup, and the WAL or binlog written since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedChain {
     /// Start of the chain's full backup. Of two snapshots with the same start, the later one contains all
@@ -71,7 +71,7 @@ pub struct SavedObject {
     pub kind: SavedKind,
     /// The object's name at the time of the backup.
     pub name: Name,
-    /// An application's databases and further shares.
+    /// For an application, the databases and additional shares that it uses, which have their own backups.
     pub uses: Vec<Subject>,
 }
 
@@ -99,7 +99,7 @@ impl SavedKind {
         }
     }
 
-    /// Parses any kind except the city.
+    /// Parses the name of an object kind. The kind for the city itself is not accepted.
     pub fn from_word(word: &str) -> Option<Self> {
         let mut all =
             [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project].into_iter();
@@ -108,7 +108,7 @@ impl SavedKind {
 }
 
 impl BackupDescription {
-    /// The item and its parts.
+    /// All objects that this backup covers: the main object, and its parts such as a VM's disks.
     pub fn objects(&self) -> impl Iterator<Item = &SavedObject> {
         std::iter::once(&self.item).chain(&self.parts)
     }

@@ -18,7 +18,7 @@ pub struct ChangeTarget {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetChange {
-    /// Adds or changes the target, and requests a run.
+    /// Adds or changes the backup target, and requests a backup run.
     Add(TargetSetup),
     Change(TargetSetup),
     Run,
@@ -30,13 +30,14 @@ pub enum TargetChange {
         project: ProjectId,
         objects: Vec<Subject>,
     },
-    /// Changes nothing: it exists for the audit log and the two-person rule.
+    /// Records that the target's password is shown to a user. It changes no state, but makes the access
+    /// subject to the audit log and the two-person rule.
     RevealPassword,
-    /// Backups and expiry resume after a rebuild.
+    /// Ends the recovery of a rebuilt city, so that backups are made and expired again.
     EndRecovery,
-    /// A new server has added its disks, and counts for the start of the recovery.
+    /// A server of a rebuilt city has added its disks. The recovery starts once enough servers are ready.
     ServerReady(NodeId),
-    /// Undeletes the files that the location still retains after their deletion, and requests a backup run.
+    /// Recovers deleted backup files that the target's storage still retains, and requests a backup run.
     Undelete,
 }
 
@@ -60,7 +61,7 @@ pub struct ReportTarget {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetReport {
-    /// The node's fault in reaching the target; `None` if it can use the target.
+    /// Why the reporting node cannot use the target; `None` if it can.
     Reach(Option<TargetFault>),
     Protection(TargetProtection),
     Locks(TargetLocks),
@@ -70,10 +71,11 @@ pub enum TargetReport {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryReport {
-    /// Makes the node the repository's worker, and lists the repository as an outside copy. The node sends no
-    /// data unless this succeeds.
+    /// Makes the reporting node the one that works on this repository, and records the repository as a copy
+    /// of data outside the city. The node sends no data unless this succeeds.
     Claim,
-    /// A backup was saved. Without a ticket, the report is about shipped database logs.
+    /// A backup was saved. `ticket` identifies the due backup that it completes, and is `None` if only a
+    /// database's WAL or binlog was shipped.
     Saved {
         ticket: Option<BackupTicket>,
         entry: CatalogEntry,
@@ -83,10 +85,11 @@ pub enum RepositoryReport {
         item: Subject,
         why: String,
     },
-    /// Complete snapshots that the catalog lacks. Those of unrelated cities are ignored.
+    /// Adds complete snapshots that were found in the repository but are missing from the catalog. Snapshots
+    /// of unrelated cities are ignored.
     Adopted(Vec<CatalogEntry>),
-    /// Marks snapshots as unavailable for restores. Only then does the worker remove them with
-    /// `restic forget`.
+    /// Marks snapshots as unavailable for restores. The node removes them with `restic forget` only after
+    /// this is committed.
     Expired(Vec<Digest>),
     /// The repository no longer has these snapshots.
     Gone(Vec<Digest>),
@@ -99,13 +102,13 @@ pub enum RepositoryReport {
     Removed {
         locked_until: Option<Timestamp>,
     },
-    /// A test restore of these objects.
+    /// The result of a test restore of these objects.
     Proved {
         objects: Vec<Subject>,
         duration_ms: u64,
         failure: Option<String>,
     },
-    /// A snapshot that is missing from the catalog is too damaged to be added to it.
+    /// A snapshot was found in the repository, but is too damaged to be added to the catalog.
     Skipped {
         item: Subject,
         at: Timestamp,
@@ -113,11 +116,11 @@ pub enum RepositoryReport {
     /// The target has backups of a project that the restored state does not know.
     Discovered {
         sealed_password: String,
-        /// Approvers of the project's own two-person rule, which guards its backups from now on.
+        /// The approvers of the discovered project's two-person rule, which then applies to its backups.
         approvers: Option<BTreeSet<UserId>>,
     },
     /// All snapshots of a damaged repository that still lack data after its repair.
     Broken(Vec<Digest>),
-    /// The deleted files were undeleted, and their snapshots have yet to be listed.
+    /// The repository's deleted files were recovered. The snapshots in them are not in the catalog yet.
     Revived,
 }

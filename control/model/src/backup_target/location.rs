@@ -9,7 +9,7 @@ use crate::Name;
 /// The location of a backup target. Contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetLocation {
-    /// An absolute path on one server, or on several that mount the same share.
+    /// A directory, given by its absolute path. It is on one server, or on a network file system that several servers mount.
     Folder { path: String },
     Sftp {
         user: String,
@@ -17,7 +17,7 @@ pub enum TargetLocation {
         port: u16,
         /// The path on the host: absolute, or relative to the user's home.
         path: String,
-        /// The pinned keys of the host, each as `TYPE BASE64`. Empty before the first connection.
+        /// The pinned SSH host keys, each as `TYPE BASE64`. Empty before the first connection.
         host_keys: Vec<String>,
     },
     S3 {
@@ -30,7 +30,7 @@ pub enum TargetLocation {
         /// A private CA of the endpoint, in PEM.
         authority: Option<String>,
     },
-    /// Another city, by the name of its treaty.
+    /// A partner city, identified by the name of the treaty with it.
     Partner { city: Name },
 }
 

@@ -23,7 +23,7 @@ pub const RETENTION_DAYS_MAX: u64 = 120 * 31;
 /// Number of backups from the last two days that are retained in addition to the first of each hour.
 const RECENT_KEPT: usize = 24;
 
-/// How many days, weeks and months of backups are retained before the current one.
+/// Number of past days, weeks and months for which backups are retained, not counting the current day, week or month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRetention {
     pub days: u16,
@@ -41,7 +41,8 @@ struct Series<'a> {
 }
 
 impl Series<'_> {
-    /// The positions of the backups in each retained period, the newest period first.
+    /// Groups the backups by day, week or month, as numbered by `number`. Returns the backups' indexes for
+    /// each period that is retained, newest period first.
     fn periods(&self, count: u16, length_ms: u64, number: fn(Timestamp) -> u64) -> Vec<Vec<usize>> {
         let mut periods = BTreeMap::<u64, Vec<usize>>::new();
         for (position, (from, until)) in self.backups.iter().enumerate().filter(|(_, it)| it.1 <= self.now) {
@@ -128,7 +129,7 @@ impl FromStr for BackupRetention {
     }
 }
 
-/// Approvals store this text and are matched by it, so it must stay stable.
+/// This format must stay stable, because two-person approvals store the text and are matched to commands by it.
 impl fmt::Display for BackupRetention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts =

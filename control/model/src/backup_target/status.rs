@@ -9,33 +9,35 @@ use crate::{Digest, NodeId, Timestamp, backoff::Backoff, saved::SavedProject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryStatus {
-    /// The node that claimed the repository last.
+    /// The node that last claimed the right to work on this repository.
     pub worker: Option<NodeId>,
     pub done_at: BTreeMap<RepositoryTask, Timestamp>,
     pub failures: BTreeMap<RepositoryTask, AttemptFailure>,
-    /// When a check first found damage, and the check's output. While this is set, only broken snapshots
-    /// expire and nothing is pruned.
+    /// When a check first found the repository damaged, and the check's output. While this is set, nothing is
+    /// pruned, and only snapshots with missing data expire.
     pub damage: Option<(Timestamp, String)>,
     /// The snapshots that lack data, and since when. No restore uses them.
     pub broken: BTreeMap<Digest, Timestamp>,
-    /// When unexpired snapshots last disappeared, and how many.
+    /// When snapshots last disappeared from the repository without having expired, and how many.
     pub vanished: Option<(Timestamp, u64)>,
     /// Set if the repository was removed but object locks retain its files: the time at which the locks end.
     pub locked_until: Option<Timestamp>,
-    /// The repository's password, for a project whose key the restored state lacks. It is sealed with the
-    /// city's key.
+    /// The repository's password, encrypted with the city's key. Stored only if it cannot be derived, because
+    /// the restored state lacks the project's key.
     pub sealed_password: Option<String>,
-    /// The project as it was when last deleted. Its roles and rules may be newer than those in any backup.
+    /// The project's settings at the time of its deletion. They are kept because its roles and rules may be
+    /// newer than those in any backup.
     pub deleted_project: Option<Box<SavedProject>>,
-    /// The worker must undelete the repository's deleted files before it next lists the snapshots.
+    /// Whether the repository's deleted files must be recovered before its snapshots are next listed.
     pub awaits_revival: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RepositoryTask {
-    /// Compares the catalog with the snapshots.
+    /// Compares the state's backup catalog with the snapshots that the repository really has.
     Index,
-    /// Extends the object locks of the whole target. It is scheduled only for the city's repository.
+    /// Extends the S3 object locks of all repositories in the target. It is scheduled only for the city's
+    /// repository, so that it runs once per target.
     ExtendLocks,
     Check,
     Prune,
@@ -60,16 +62,17 @@ impl RepositoryTask {
 pub struct SavedStatus {
     /// The scheduled time of the last backup attempt, successful or not.
     pub turn: Timestamp,
-    /// The end of the last backup. Log shipments do not count.
+    /// When the last backup finished. Shipping a database's WAL or binlog does not count.
     pub saved_at: Option<Timestamp>,
-    /// The last backup is newer than all backups that were reported up to this Raft index.
+    /// The Raft index that orders this object's last backup relative to other objects' backups: it is newer
+    /// than all that were reported up to this index.
     pub saved_index: u64,
-    /// When all data was last read, changed or not.
+    /// When a backup last read all of the object's data, including unchanged data.
     pub reread_at: Timestamp,
     pub failure: Option<AttemptFailure>,
-    /// When the object was deleted. An object that is gone without this time counts as lost.
+    /// When the object was deleted. If the object is missing and this is `None`, it counts as lost rather than deleted.
     pub deleted_at: Option<Timestamp>,
-    /// An administrator has given up the object's backups.
+    /// Whether an administrator has discarded the object's backups with `scpctl backup forget`.
     pub is_forgotten: bool,
     /// The point in time of the newest backup that has disappeared from the repository, or was too damaged to
     /// be added to the catalog.
@@ -100,11 +103,11 @@ pub struct RestoreProof {
     pub duration_ms: u64,
 }
 
-/// The state issues a ticket with each due backup, and the worker returns it with the result.
+/// Identifies a due backup. The state gives it to the node that makes the backup, which returns it with the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTicket {
     pub turn: Timestamp,
-    /// The index of the state that issued the ticket.
+    /// The Raft index of the state from which the backup was found to be due.
     pub index: u64,
     /// The backup must also read the data that has not changed.
     pub rereads: bool,

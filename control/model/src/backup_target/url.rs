@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::TargetLocation;
 use crate::{Name, control_character};
 
-/// Maximum URL length, limited because an approval quotes the URL.
+/// Maximum URL length. It is limited because two-person approval requests contain the URL.
 const URL_BYTES_MAX: usize = 512;
 const SSH_PORT: u16 = 22;
 const FORMS: &str = "write /FOLDER, sftp://USER@HOST/PATH, s3://HOST/BUCKET/PREFIX or partner:CITY";
 const HAS_SECRET: &str = "must not contain a password or key; use --password-file or --credentials-file";
 
 impl TargetLocation {
-    /// Parses a URL. The location has no host keys and no CA yet.
+    /// Parses a target's URL. The SSH host keys and the CA are not part of a URL, and are left empty.
     pub fn from_url(url: &str) -> Result<Self, &'static str> {
         const MOUNT: &str =
             "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
@@ -140,7 +140,7 @@ fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, &'sta
     if !is_word(bucket, ".-_") {
         return Err("needs a host and a bucket: s3://HOST/BUCKET/PREFIX");
     }
-    // Many providers name their hosts s3.REGION.DOMAIN.TLD.
+    // Infer the region from the host name, which is `s3.REGION.DOMAIN.TLD` at many providers.
     let region = match host.split('.').collect::<Vec<_>>()[..] {
         ["s3", region, _, _] if region.contains('-') => region,
         _ => "us-east-1",

@@ -19,16 +19,17 @@ pub struct Amend {
     /// The wrapped command, never another `Amend`. `None` if only labels or annotations change.
     #[serde(serialize_with = "Amended::write", deserialize_with = "Amended::read")]
     pub command: Option<Command>,
-    /// Even an empty change records the creator of a new object, and the time of its changes.
+    /// Changes to the object's annotations. Even an empty change has an effect: it records a new object's
+    /// creator, and starts tracking its modification time.
     #[serde(default, with = "Since::<3>")]
     pub annotations: Option<Box<AnnotationChange>>,
-    /// The command is a step of this operation.
+    /// Set if the command is a step of an operation, so that it is rejected if the operation's runner has been replaced.
     #[serde(default, with = "Since::<4>")]
     pub fence: Option<OperationFence>,
-    /// The subject is protected against deletion in the same commit.
+    /// Whether to also protect the object against deletion, in the same commit.
     #[serde(default, with = "Since::<4>")]
     pub protects: bool,
-    /// The command creates its subject from a backup.
+    /// Set if the command creates the object from a backup.
     #[serde(default, with = "Since::<4>")]
     pub restores: Option<Box<Restoration>>,
 }

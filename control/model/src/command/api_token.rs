@@ -23,7 +23,8 @@ pub struct RevokeApiToken {
     pub id: ApiTokenId,
 }
 
-/// Records a token's use. The node that receives the request proposes it if the last record is an hour old.
+/// Records when an API token was last used. The node that receives a request with the token proposes this if
+/// the recorded time is an hour old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordApiTokenUse {
     pub id: ApiTokenId,

@@ -50,15 +50,16 @@ pub enum AppStep {
         epoch: Epoch,
         why: String,
     },
-    /// The next release becomes live, and the instances of the former one drain. Refused without a healthy instance.
+    /// Makes the release that is being rolled out live, and drains the previous release's instances. Refused
+    /// unless the new release has a healthy instance.
     Promote,
     Scale(u8),
-    /// Starts the run of a cron job that was due at this time, unless its last run has not ended.
+    /// Starts a cron job for the given scheduled time, unless its previous run is still in progress.
     RunCron {
         job: Name,
         due: Timestamp,
     },
-    /// The next release fails, because no node can take it. Refused if it has an instance.
+    /// Fails the release that is being rolled out, because no node can run it. Refused if the release has an instance.
     FailRollout {
         why: String,
     },
@@ -85,7 +86,8 @@ pub struct CancelTask {
     pub task: u64,
 }
 
-/// Moves a share's server, with the head of its volume. Refused as stale when the volume has changed since `basis`.
+/// Moves a share's NFS server and its volume's head to a node. Refused as stale if the volume has changed
+/// since the revision `basis`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServeShare {
     pub volume: ResourceId,

@@ -22,8 +22,8 @@ pub struct RequestApproval {
     pub reason: String,
 }
 
-/// Approves a request, which requires an approver's login. Also lets an approver or the requester close a
-/// request, an approval or an emergency access.
+/// Approves or closes an approval request. Approving requires a logged-in approver. An approver or the
+/// requester may close a request, a granted approval or an emergency access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecideApproval {
     pub number: u64,
@@ -46,8 +46,8 @@ pub struct EraseProject {
     pub id: ProjectId,
 }
 
-/// Confirms that a node has removed an erased project's backups from a schedule's folder. The node must hold
-/// the schedule's claim.
+/// Confirms that a node has removed an erased project's backups from a backup schedule's folder. The node
+/// must be the one that currently runs the schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmFolderErasure {
     pub schedule: ResourceId,

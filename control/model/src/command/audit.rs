@@ -38,27 +38,27 @@ pub enum Access {
     AppLog,
     /// The blocks of a volume that no replica has intact are replaced with zeros.
     ZeroDamagedBlocks,
-    /// An object's data is downloaded. Requires the third format level.
+    /// An object's data is downloaded. Requires format level 3 (release 0.3).
     Export,
     /// The graphical console of a VM.
     Screen,
     /// A connection that loads a dump into a database. Requires the fourth format level.
     DatabaseImport,
-    /// A copy brings other projects' data into a project. The command's subject is the city, because the source may
-    /// be deleted. Requires the fourth format level.
+    /// Data from another project's object `source` is copied into `project`. The access is logged for the
+    /// city rather than for `source`, which may have been deleted. Requires format level 4.
     Copy {
         source: Subject,
         project: ProjectId,
     },
 }
 
-/// The other city in an access under a treaty.
+/// The partner city in an access between two cities that have a treaty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abroad {
     pub city: Name,
     /// The user in the other city; `None` if this city sends the query.
     pub user: Option<String>,
-    /// Path of the query.
+    /// The URL path of the request between the cities.
     pub question: String,
 }
 
@@ -81,21 +81,22 @@ pub enum Attempt {
     Login,
     /// A request that the API denied, or that changes no state: its method and path.
     Request(String),
-    /// Refers to the [`RecordAccess`] command at this Raft index.
+    /// The access that the [`RecordAccess`] command at this Raft index announced has failed or was refused.
     Access {
         index: u64,
         is_refused: bool,
     },
 }
 
-/// The hash of a city's audit chain after one of its entries.
+/// A position in a city's audit log, with the value of the log's hash chain there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditPoint {
     pub index: u64,
     pub hash: Digest,
 }
 
-/// A partner city's signed statement about both audit logs.
+/// A partner city's signed statement of the hashes of its own audit log and of this city's. It makes later
+/// tampering with either log detectable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditWitness {
     /// Position in the partner's log. This city countersigns it from now on.
@@ -116,8 +117,8 @@ pub enum AuditConflict {
     Theirs(AuditPoint),
 }
 
-/// Stores an exchange of audit log hashes with a partner city. After a conflict the stored exchange is
-/// evidence, so it is not replaced.
+/// Stores the latest exchange of audit log hashes with a partner city. Once a mismatch has been found, the
+/// stored exchange is kept as evidence instead of being replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountersignAudit {
     pub treaty: ResourceId,

@@ -23,8 +23,8 @@ pub struct InitCity {
     pub flavors: Vec<CreateFlavor>,
 }
 
-/// Sets the city's time back because a majority of its clocks show that it is ahead. This is the only way in
-/// which the time ever goes back.
+/// Sets the replicated state's time back, because it is ahead of the clocks of a majority of nodes. No other
+/// command moves that time backwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CorrectTime {
     pub to: Timestamp,

@@ -17,8 +17,8 @@ pub struct CreateFlavor {
     pub id: FlavorId,
     pub name: Name,
     pub resources: Resources,
-    /// VMs of this flavor can run virtual machines themselves. The value is encoded in the command's variant
-    /// tag, so a flavor inside `InitCity` cannot have it.
+    /// Whether VMs of this flavor support nested virtualisation. It is serialised through the enum tag of
+    /// `Command` rather than as a field, so flavors embedded in `InitCity` cannot enable it.
     #[serde(skip)]
     pub nesting: bool,
 }
@@ -34,7 +34,7 @@ pub struct CreateVm {
     pub id: VmId,
     pub spec: VmSpec,
     /// If `None`, the VM gets an ephemeral disk, and a port in the project's network if one can be created.
-    /// The command's variant tag encodes whether this is set.
+    /// The two cases are serialised with different enum tags of `Command`.
     #[serde(skip)]
     pub attachments: Option<VmAttachments>,
     /// Existing volumes to attach in addition to the VM's disk. Valid only with `attachments`.
@@ -55,12 +55,12 @@ pub struct VmAttachments {
 pub struct BindVm {
     pub vm: VmId,
     pub node: NodeId,
-    /// The VM's generation that the decision was made for.
+    /// The VM's generation on which the scheduler based this placement.
     pub basis: u64,
 }
 
-/// Ends the placement with this epoch; the VM is pending again. Allowed when its node is down or
-/// draining. Leaves an eviction behind.
+/// Ends the VM's placement with this epoch, so that it is scheduled again. Allowed if its node is down or
+/// draining. Records an eviction, which makes the old node remove the VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvacuateVm {
     pub vm: VmId,
@@ -90,7 +90,7 @@ pub struct ChangeVm {
     pub hardware: HardwareChange,
 }
 
-/// A copy of a flavor's current values. The disk may be larger, and never shrinks.
+/// A VM's new size, copied from a flavor. The disk may be larger than the flavor's, because it never shrinks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSize {
     pub flavor: Name,

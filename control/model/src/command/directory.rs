@@ -1,4 +1,4 @@
-//! The command for the [directory](crate::directory).
+//! The command that changes the [directory](crate::directory) of OpenStack Keystone objects.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,8 @@ use crate::directory::{Entry, EntryKey};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeDirectory {
     pub key: EntryKey,
-    /// The version that the proposer read, or none if the entry did not exist. Refused if the state differs.
+    /// The entry's version when the proposer read it; `None` if it did not exist. The command is refused if
+    /// the version has changed.
     pub version: Option<u64>,
     /// The new entry; `None` deletes it.
     pub entry: Option<Entry>,

@@ -11,7 +11,7 @@ pub struct AddDisk {
     pub node: NodeId,
     pub disk: DiskId,
     pub seen: DiskSeen,
-    /// If `None`, a new disk is on no SAN, and a known disk keeps its SAN.
+    /// The SAN that the disk is on. `None` means no SAN for a new disk, and no change for a disk that was added before.
     #[serde(default, with = "Since::<3>")]
     pub san: Option<Name>,
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ProjectId, network::egress::Allowance};
 
-/// Adds and revokes a project's egress allowances. The change is merged in `apply`, so that two concurrent
-/// changes both take effect.
+/// Opens and closes destinations in the servers' networks for a project's guests. It carries only the
+/// differences, so that two concurrent changes both take effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeEgress {
     pub project: ProjectId,

@@ -33,7 +33,7 @@ pub struct CreateProject {
     pub quota: Quota,
 }
 
-/// Sets a project's quota. If it is below current usage, nothing is removed and nothing more is granted.
+/// Sets a project's quota. If it is below the current usage, existing resources stay, but new ones are refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetQuota {
     pub project: ProjectId,

@@ -16,7 +16,8 @@ pub struct CreateImage {
     pub visibility: Visibility,
     pub content: ImageContent,
     pub held_by: NodeId,
-    /// The command's variant tag encodes this field and whether there is an origin.
+    /// The firmware that boots the image. Its value, and whether `origin` is set, are serialised through the
+    /// enum tag of `Command`.
     #[serde(skip)]
     pub firmware: Firmware,
     /// Set if the image is a copy of another city's image.
@@ -69,7 +70,7 @@ pub struct ChangeImage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageChange {
-    /// Sets the visibility. Refused if the image would then be forbidden on a node that has a replica.
+    /// Sets the image's visibility. Refused if the data rules would then forbid the image on a node that has a replica of it.
     Visibility(Visibility),
     Protected(bool),
     Deactivated(bool),
@@ -85,14 +86,16 @@ pub enum ImageChange {
     },
     /// The image is a copy of this volume, and gets the data class that the volume has declared.
     ClassOf(ResourceId),
-    /// The new image claims this [snapshot](crate::volume_snapshot), and gets its volume's class and firmware.
+    /// The new image takes ownership of this [snapshot](crate::volume_snapshot), and inherits the volume's
+    /// data class and firmware.
     Snapshot {
         volume: ResourceId,
         id: ImageId,
     },
-    /// The image gets a copy of its snapshot's data, and the replicas then remove the snapshot.
+    /// Makes the image independent of its volume: the snapshot's data is copied into the image, and then
+    /// removed from the volume's replicas.
     Standalone,
-    /// The image boots by UEFI. A snapshot has no file in which a node could detect that.
+    /// Marks the image as booting with UEFI. This is normally detected from the image file, which a snapshot does not have.
     Uefi,
 }
 

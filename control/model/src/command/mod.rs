@@ -56,13 +56,13 @@ pub struct Proposal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "StoredActor", into = "StoredActor")]
 pub enum Actor {
-    /// A user, and the client's address. Events, and log entries of the first format level, have no address.
+    /// A user, and the client's IP address. The address is omitted in events, and in log entries of format level 1.
     User(UserId, Option<IpAddr>),
     /// A node acting on its own behalf, for example with reports or its profile.
     Node(NodeId),
     /// The leader's scheduler and failure detection.
     Leader(NodeId),
-    /// Root on a node, over the local socket.
+    /// A node's root user, connected over the local socket.
     Local(NodeId),
     /// An API client with a user's API token, and the address that it connects from.
     Program { user: UserId, token: ApiTokenId, address: Option<IpAddr> },
@@ -79,8 +79,8 @@ impl Actor {
 }
 
 commands! {
-    /// A change to the replicated state. A new variant takes the next tag; the gaps are tags of older formats
-    /// in [`crate::released`].
+    /// A change to the replicated state. A new variant takes the next serialisation tag. Gaps in the
+    /// numbering are tags of the older command formats in [`crate::released`].
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Command {
         InitCity(Box<InitCity>) = 0,

@@ -19,7 +19,8 @@ pub struct RevokeJoinToken {
     pub id: JoinTokenId,
 }
 
-/// Consumes a join token. The same node may repeat the command after a lost response; another node may not.
+/// Admits a node to the city, and consumes its join token. The same node may repeat the command after a lost
+/// response; no other node can reuse the token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitNode {
     pub token: JoinTokenId,
@@ -43,7 +44,7 @@ pub struct ApproveJoin {
     pub node: NodeId,
 }
 
-/// Sets whether servers that operators invite need an administrator's approval.
+/// Sets whether a server that uses an operator's join token also needs an administrator's approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetJoinApproval {
     pub is_required: bool,
@@ -56,7 +57,7 @@ pub struct UpdateNode {
     pub profile: NodeProfile,
 }
 
-/// Cordon and uncordon. Uncordoning ends a drain.
+/// Cordons or uncordons a node. Uncordoning also ends a drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNodeSchedulable {
     pub node: NodeId,

@@ -7,34 +7,34 @@ use crate::{
     residency::{DataClass, DataRules, LegalBasis},
 };
 
-/// Sets a project's data rules. Refused while any of its data is where they forbid it, unless that data is
-/// moved first. The rules then take effect when nothing violates them any more.
+/// Sets a project's data residency rules. If existing data violates them, the command is refused unless
+/// `moves_data` is set. In that case the rules take effect once the data has moved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataRules {
     pub project: ProjectId,
     pub rules: DataRules,
-    /// Moves the misplaced data. Until that is done, both the old and the new rules apply.
+    /// Whether to move data that violates the new rules. Until it has moved, both the old and the new rules apply.
     pub moves_data: bool,
 }
 
-/// Sets the data class of one VM, volume, database or image; `None` uses the project's class. Refused for a
-/// class that the project does not have, and while the object is where the class forbids it.
+/// Sets the data class of one VM, volume, database or image; `None` uses the project's data class. Refused if
+/// the project does not have that data class, or if it forbids the object's current location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataClass {
     pub subject: Subject,
     pub class: Option<DataClass>,
 }
 
-/// Sets a country's legal basis; `None` uses the platform's built-in table. It records a legal fact, so it is
-/// never refused: data that may no longer be in that country is moved.
+/// Sets the legal basis for storing data in a country; `None` uses the platform's built-in table. The command
+/// records a legal fact, so it is never refused. Data that becomes forbidden in the country is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLegalBasis {
     pub country: Country,
     pub basis: Option<LegalBasis>,
 }
 
-/// Confirms that [outside copies](crate::outside) were erased. Refused for an unknown number, and for a copy
-/// that another party has to confirm.
+/// Confirms that [copies of data outside the city](crate::outside) were erased. Refused if a copy's number is
+/// unknown, or if another party has to confirm its erasure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmErasure {
     pub copies: Vec<u64>,

@@ -8,7 +8,8 @@ use crate::{
     resource::{Kind, ResourceKey, Spec},
 };
 
-/// Creates a resource. Names are unique per kind and owner. Values that `spec` leaves open are assigned here.
+/// Creates a resource. Names are unique per kind and owner. The state machine assigns the values that `spec`
+/// leaves unset, such as addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateResource {
     pub id: ResourceId,
@@ -17,12 +18,12 @@ pub struct CreateResource {
     pub spec: Spec,
 }
 
-/// Replaces a resource's spec. Refused as stale if the resource has changed since `basis`. Values that were
-/// assigned earlier are retained.
+/// Replaces a resource's spec. Refused as stale if the resource has changed since `basis`. Values that the
+/// state machine assigned, such as addresses, are retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeResource {
     pub id: ResourceId,
-    /// The generation that the change was made for.
+    /// The resource's generation on which this change is based.
     pub basis: u64,
     pub spec: Spec,
 }
@@ -80,7 +81,7 @@ pub struct AllowDatabaseExtension {
     pub is_allowed: bool,
 }
 
-/// Changes the software that a database runs, or restores a lost one.
+/// Performs one step of a database's software update, version upgrade, or restore after a loss.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepDatabase {
     pub database: ResourceId,
@@ -93,16 +94,17 @@ pub enum DatabaseStep {
     Update,
     /// Starts an [upgrade](crate::database::upgrade) to a later major version. Refused during another one, or without a backup.
     Upgrade { to: String },
-    /// Starts the return to the data and the version from before the last upgrade. Refused when those backups have expired.
+    /// Starts restoring the version and the data from before the last upgrade. Refused if the backups from
+    /// that time have expired.
     Revert,
-    /// Ends an upgrade. Refused once its conversion is committed.
+    /// Cancels an upgrade. Refused once the conversion of the data to the new version is committed.
     Cancel,
-    /// Takes an upgrade to its next phase. Refused as stale if none is due.
+    /// Advances an upgrade to its next phase. Refused as stale if the upgrade is not ready for that.
     Advance,
     /// Starts a lost database from backup files that a running operation has fetched. `version` is the major
     /// version that wrote them.
     Restore { files: FetchedFiles, version: String },
-    /// Removes the members of a database that has not started from its fetched backup files. The database
-    /// counts as lost again.
+    /// Gives up a restore whose database has not started from the fetched backup files. Its members are
+    /// removed, and it counts as lost again.
     AbandonRestore,
 }

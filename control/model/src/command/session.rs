@@ -30,14 +30,14 @@ pub struct SetTotp {
 }
 
 impl SetTotp {
-    /// Builds the command without recovery codes, as cities below the fourth level store it.
+    /// Builds the command without recovery codes, which cities below format level 4 cannot store.
     pub fn plain(user: UserId, secret: Option<TotpSecret>) -> Self {
         Self { user, secret, recovery_codes: BTreeSet::new(), step: 0 }
     }
 }
 
-/// Marks a login's second-factor code as used. Refused as stale if the code was used before, or during the
-/// delay after wrong codes.
+/// Marks a login's second-factor code as used. Refused as stale if the code was used before, or while the
+/// user is throttled after wrong codes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseSecondFactor {
     pub user: UserId,

@@ -1,4 +1,4 @@
-//! The [trash](crate::trash), and protection against deletion. A subject is a VM, or a resource whose kind has a trash.
+//! The [trash](crate::trash), and protection against deletion. These commands act on VMs and trashable resources.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ pub struct PurgeFromTrash {
     pub basis: Option<u64>,
 }
 
-/// Sets how long a project's trash retains later deletions. 0 switches the trash off.
+/// Sets how long objects stay in a project's trash. It applies only to objects deleted afterwards; 0 switches the trash off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTrashRetention {
     pub project: ProjectId,
@@ -41,7 +41,7 @@ pub struct SetProtection {
     pub is_protected: bool,
 }
 
-/// The scheduler starts the engines of a database in the trash so that its members can move, or stops them again.
+/// Stops or starts the engines of a database in the trash. The scheduler starts them temporarily to move members to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDormant {
     pub database: ResourceId,

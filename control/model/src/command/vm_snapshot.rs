@@ -9,7 +9,7 @@ use crate::{
     vm_snapshot::{SnapshotConsistency, SourceVolume},
 };
 
-/// Groups images that were taken from a VM's volumes at one instant.
+/// Records a VM snapshot: a set of images that were taken from its volumes at one instant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordVmSnapshot {
     pub vm: VmId,
@@ -19,7 +19,8 @@ pub struct RecordVmSnapshot {
     pub images: BTreeMap<ImageId, SourceVolume>,
 }
 
-/// Reverts every volume of a snapshot, or none. Each request discards what was written since.
+/// Reverts all volumes of a VM snapshot atomically. Every request, including a repeated one, discards the
+/// data written since the snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevertVm {
     pub vm: VmId,

@@ -14,12 +14,13 @@ use crate::{Digest, Name, ResourceId, Resources, Timestamp, keys::WrappedSecret}
 
 /// Prefix of a member's message when a restore has failed and retrying would not help.
 pub const RESTORE_REFUSED: &str = "the restore is refused";
-/// Separates the cause of a refusal from its remedy.
+/// Separates the cause from the remedy in the message about a refused restore.
 pub const RESTORE_REMEDY: &str = ". Instead, ";
-/// A member's message while its restore waits for the source's archive. It stays until that restore ends.
+/// A member's status message while its restore waits for the source database to archive the needed WAL or
+/// binlog. The message stays until the restore ends.
 pub const RESTORE_AWAITS_LOG: &str = "waiting for the log of that moment to be archived";
 
-/// Backup files on a node, and the moment to restore from them.
+/// Database backup files that were downloaded to a node, and the point in time to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchedFiles {
     /// The id under which the node stores the files. It is not the id of any database.
@@ -37,7 +38,7 @@ impl FetchedFiles {
     }
 }
 
-/// What a restore needs beside the files, even if the database, its project and its key no longer exist.
+/// Metadata for restoring backup files, even if the database, its project and its key no longer exist.
 ///
 /// Its JSON is a stored format. It contains secrets, so it belongs only in an encrypted backup and does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +46,7 @@ pub struct DatabaseDescription {
     pub engine: Engine,
     /// The major version that wrote the files.
     pub version: String,
-    /// The secret from which the password of the platform's own database user in these files is derived.
+    /// The secret from which the password of the platform's own user in the backed-up database is derived.
     pub engine_secret: Digest,
     pub members: u8,
     pub resources: Resources,

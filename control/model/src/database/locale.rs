@@ -1,7 +1,7 @@
 //! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
 
-/// Maps the language part of a MariaDB collation name to its languages. `unicode_520` sorts by Unicode's
-/// default rules. MySQL has the same collations, except `croatian`, so it can read exports.
+/// Maps the language part of a MariaDB collation name to the languages that use it. `unicode_520` sorts by
+/// Unicode's default rules. All except `croatian` also exist in MySQL, so that MySQL can import the dumps.
 const LANGUAGES: &[(&str, &[&str])] = &[
     ("unicode_520", &["bg", "ca", "de", "el", "en", "fr", "ga", "it", "lb", "nl", "pt"]),
     ("croatian", &["hr"]),

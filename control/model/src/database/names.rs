@@ -1,4 +1,4 @@
-//! The reserved names of users and inner databases.
+//! The reserved names of users and logical databases.
 
 /// Names that the engines and the platform use for their own users and databases.
 const RESERVED: [&str; 12] = [

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Engine;
 
-/// Values by the names of their settings. A setting that is absent has its default.
+/// Maps setting names to values. A setting that is absent has its default.
 pub type Settings = BTreeMap<String, String>;
 
 pub struct Setting {
@@ -23,13 +23,13 @@ pub enum Values {
         min: u64,
         max: u64,
     },
-    /// A number from `min` up to the member's memory in MiB divided by `mib_each`, and at most `max`.
+    /// A number of at least `min`. Its upper limit is one per `mib_each` MiB of the member's memory, capped at `max`.
     NumberByMemory {
         min: u64,
         mib_each: u64,
         max: u64,
     },
-    /// A size from `min_kib` up to the member's memory divided by `share`, and at most 1 GiB.
+    /// A size of at least `min_kib`. Its upper limit is the fraction 1/`share` of the member's memory, capped at 1 GiB.
     Size {
         min_kib: u64,
         share: u64,
@@ -72,7 +72,8 @@ const POSTGRES: &[Setting] = &[
     live("work_mem", Values::Size { min_kib: 64, share: 4 }, "4MB"),
 ];
 
-/// The default omits `NO_ENGINE_SUBSTITUTION`, so that a table which names MyISAM becomes InnoDB.
+/// MariaDB's default `sql_mode`. It omits `NO_ENGINE_SUBSTITUTION`, so that a table that requests MyISAM is
+/// created with InnoDB instead of failing.
 pub const SQL_MODE_DEFAULT: &str = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER";
 
 const SQL_MODES: &[&str] = &[
@@ -124,7 +125,7 @@ pub fn find(engine: Engine, name: &str) -> Option<&'static Setting> {
     all(engine).iter().find(|setting| plain(setting.name) == plain(name))
 }
 
-/// The known and valid settings of a database, in their stored spelling.
+/// Returns those of a database's settings that are known and valid, with their values in canonical form.
 pub fn valid(engine: Engine, settings: &Settings, memory_mib: u64) -> Vec<(&'static Setting, String)> {
     let check = |setting: &'static Setting| {
         Some((setting, setting.values.parse(settings.get(setting.name)?, memory_mib)?))
@@ -175,7 +176,7 @@ fn is_offset(text: &str) -> bool {
 }
 
 impl Values {
-    /// The stored spelling of a value, if it is valid for a member with that memory.
+    /// Returns a value in canonical form, or `None` if it is invalid for a member with `memory_mib` of memory.
     pub fn parse(&self, text: &str, memory_mib: u64) -> Option<String> {
         let text = text.trim();
         let number = |min, max| text.parse::<u64>().ok().filter(|it| (min..=max).contains(it));

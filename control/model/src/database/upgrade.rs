@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, Timestamp, message::Message};
 
-/// The backups that were made between two times, both included.
+/// The time span, with inclusive bounds, of the backups made with one major version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
     pub since: Timestamp,
@@ -31,7 +31,7 @@ impl Period {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerVersion {
     pub version: String,
-    /// The end of this version's backups, by the primary's clock.
+    /// The time up to which backups were made with this version, by the primary's clock.
     pub until: Timestamp,
 }
 
@@ -52,7 +52,7 @@ pub struct Upgrade {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradePhase {
-    /// The primary keeps serving, and tries the conversion on a test restore.
+    /// A trial upgrade runs on a copy restored from backups, while the primary keeps serving.
     Rehearsing,
     /// The upgrade waits until all members run.
     Ready,

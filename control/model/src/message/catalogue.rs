@@ -8,7 +8,7 @@ use super::Message;
 pub struct MessageTemplate {
     pub code: &'static str,
     pub parameters: &'static [&'static str],
-    /// `{name}` stands for a parameter.
+    /// The English template, in which `{name}` is replaced with the parameter of that name.
     pub text: &'static str,
 }
 
@@ -217,7 +217,7 @@ catalogue! {
     set_provider(directory, settings) = "accept logins from the directory {directory} with {settings}";
     remove_provider(directory) = "remove the directory {directory}, and disable its users";
 
-    // Restores of databases from fetched files.
+    // Restores of databases from backup targets.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";
     files_not_fetched() = "no running operation has fetched these backup files";

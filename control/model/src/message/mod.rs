@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub use self::catalogue::*;
 use crate::{Rejection, rejection::RejectionKind};
 
-/// A message code with parameters. It has no `Display`, so its wording cannot slip into a stored string.
+/// A message code with parameters. It deliberately lacks `Display`, so that its wording, which may change, is
+/// not stored in the replicated state by accident.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub code: String,
@@ -53,7 +54,7 @@ impl Message {
     }
 }
 
-/// Renders a description that is stored as messages, or as `prose` if there are none.
+/// Renders `messages` in English, or returns the plain text `prose` if there are none.
 pub fn english_or(messages: &[Message], prose: &str) -> String {
     let sentences: Vec<String> = messages.iter().map(Message::english).collect();
     if sentences.is_empty() { prose.to_owned() } else { sentences.join("; ") }

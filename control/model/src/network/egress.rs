@@ -62,13 +62,13 @@ pub enum Step {
     Reserved(IpRange),
     /// Drops TCP and UDP to the platform's own ports on any server.
     PlatformPorts,
-    /// Accepts the [`Allowance`]s of the sender's project.
+    /// Accepts the destinations that an administrator has opened for the sender's project (its [`Allowance`]s).
     Allowances,
-    /// Accepts a range that `reaches_servers` opens to all projects.
+    /// Accepts traffic to a range that the setting `reaches_servers` opens to all projects.
     Opened(IpRange),
-    /// Drops every address of every server.
+    /// Drops traffic to any address of any server.
     Servers,
-    /// Drops a subnet that this server is attached to.
+    /// Drops traffic to a subnet that this server is attached to.
     Subnet(IpRange),
 }
 
@@ -81,7 +81,7 @@ impl Step {
     }
 }
 
-/// The rules between the guests of one server and everything outside their networks.
+/// The firewall rules for traffic from one server's guests to destinations outside their tenant networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Perimeter {
     pub steps: Vec<Step>,
@@ -92,13 +92,13 @@ pub struct Perimeter {
 }
 
 impl Perimeter {
-    /// Builds the perimeter of the server with the mesh address `own` and these interface addresses.
+    /// Builds the guests' egress rules for the server that has the mesh address `own` and these interface addresses.
     pub fn new(network: &NodeNetwork, own: IpAddr, interfaces: &BTreeSet<InterfaceAddress>) -> Self {
         let members: BTreeSet<IpAddr> =
             network.members.iter().copied().chain([own]).filter(IpAddr::is_ipv4).collect();
         let has_member = |range: &IpRange| members.iter().any(|member| range.contains(*member));
-        // Do not block a subnet that holds floating IPs, because it counts as outside the city, unless
-        // servers are in it.
+        // Guests are blocked from the server's subnets. The exception is a subnet that overlaps an external
+        // network and contains no server's mesh address, because it counts as outside the city.
         let is_outside = |range: &IpRange| {
             !has_member(range) && network.uplinks.iter().any(|uplink| uplink.range.overlaps(*range))
         };

@@ -14,14 +14,14 @@ use super::{
 };
 use crate::{Epoch, VmId};
 
-/// Ethernet's MTU. Bridged networks use no tunnel, so their guests have all of it.
+/// Ethernet's standard MTU. Guests on bridged networks can use it in full, because there is no tunnel overhead.
 pub const ETHERNET_MTU: u32 = 1500;
 
-/// The LAN to which a router's only network is bridged, and the destinations there that its guests must not
-/// reach.
+/// The physical LAN to which a tenant network is bridged, and the destinations there that its guests must not
+/// reach. Such a network is the only one on its router.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lan {
-    /// Index into [`super::node::NodeNetwork::uplinks`].
+    /// The LAN's external network, as an index into [`super::node::NodeNetwork::uplinks`].
     pub uplink: usize,
     /// IPv4 addresses of all servers.
     pub servers: BTreeSet<IpAddr>,
@@ -31,7 +31,8 @@ pub struct Lan {
     pub reaches_servers: bool,
     /// Destinations that an administrator has opened for the project.
     pub allowed: BTreeSet<Allowance>,
-    /// The placement epoch of each VM in the network. Of two copies of a VM, the later one keeps its ports.
+    /// The placement epoch of each VM in the network. If a VM runs on two nodes after a failover, only the
+    /// copy with the higher epoch keeps its network ports.
     pub epochs: BTreeMap<VmId, Epoch>,
 }
 

@@ -30,8 +30,8 @@ use crate::{Name, ProjectId, ResourceId, VmId};
 /// A MAC address.
 pub type Mac = [u8; 6];
 
-/// The gateway's MAC address. It is the same on every node and in every network, so that a guest that moves
-/// finds it again.
+/// The gateway's MAC address. It is the same on every node and in every network, so that a guest's ARP entry
+/// stays valid when the guest moves to another node.
 pub const GATEWAY_MAC: Mac = [0x02, 0x53, 0x43, 0, 0, 1];
 
 /// The number of a router or segment, unique in the city and starting at 1. Interface names, the VXLAN
@@ -40,7 +40,8 @@ pub const GATEWAY_MAC: Mac = [0x02, 0x53, 0x43, 0, 0, 1];
 pub struct NetNumber(pub u32);
 
 impl NetNumber {
-    /// Limited by how many transit links of eight addresses each fit in 100.64.0.0/10.
+    /// The highest number. Each router needs a transit link of eight addresses to its node, and only this
+    /// many links fit in 100.64.0.0/10.
     pub const MAX: Self = Self((1 << 19) - 1);
     pub const NAMESPACE_PREFIX: &str = "scp-router-";
 
@@ -53,13 +54,13 @@ impl NetNumber {
 /// All networks of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeNetwork {
-    /// Addresses of the other members. Tunnels are accepted only from them, and no guest can reach them.
+    /// Addresses of the city's other nodes. Tunnels are accepted only from these addresses, and no guest can reach them.
     pub members: BTreeSet<IpAddr>,
     pub routers: BTreeMap<NetNumber, Router>,
     /// The uplinks that carry floating IPs.
     pub uplinks: Vec<Uplink>,
-    /// Every floating IP of the city, whichever node has it. Guests can reach them even in the servers'
-    /// subnets, where they can reach nothing else.
+    /// Every floating IP of the city, whichever node has it. Guests are normally barred from the servers'
+    /// subnets, but may reach these addresses there.
     pub floating: BTreeSet<Ipv4Addr>,
     /// Every known address of every server, beside those in `members`.
     pub server_addresses: BTreeSet<IpAddr>,
@@ -100,9 +101,9 @@ pub struct Router {
     pub groups: BTreeMap<ResourceId, BTreeSet<IpAddr>>,
     /// Ingress policies of the ports on this node, one entry for each distinct set of rules.
     pub policies: Vec<Policy>,
-    /// Floating IPs of ports on this node, and those whose ports are forwarded from this node.
+    /// The floating IPs that this node serves: those of its own guests, and those for which it does the port forwarding.
     pub floating: Vec<Floating>,
-    /// The node that forwards the ports of the router's floating IPs, if that is another node.
+    /// The node that does the port forwarding for the router's floating IPs (the *entrance*). Set only if that is another node.
     pub entrance: Option<Entrance>,
     /// Static routes. Each next hop is in one of the router's subnets.
     pub routes: Vec<StaticRoute>,
@@ -112,8 +113,8 @@ pub struct Router {
     /// Set if the router's only segment is bridged to an uplink. The router then uses no tunnel and routes
     /// nothing.
     pub lan: Option<Lan>,
-    /// Addresses that are an allowed address pair of several ports. ARP decides which port currently holds
-    /// each address.
+    /// Addresses that several ports may use, because each lists them in its allowed address pairs. ARP
+    /// decides which port currently holds each address.
     pub shared: BTreeSet<Ipv4Addr>,
     /// Ports of guests that are being migrated here. Their tap devices exist but are not bridged yet, because
     /// traffic still goes to the source node.
@@ -125,7 +126,7 @@ pub struct Router {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrance {
     pub node: IpAddr,
-    /// The guests' ports to which the entrance forwards.
+    /// The destinations of the port forwards, each as protocol, guest address and port number.
     pub ports: BTreeSet<(ForwardProtocol, Ipv4Addr, u16)>,
 }
 
@@ -133,7 +134,7 @@ pub struct Entrance {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
     pub subnets: Vec<Subnet>,
-    /// Services that the node itself offers to guests on this segment, like the gateway.
+    /// Services, such as databases and shares, that the node itself offers to the guests on this segment.
     pub services: Vec<Service>,
     /// Ports of guests on this node.
     pub here: Vec<LocalPort>,
@@ -141,7 +142,8 @@ pub struct Segment {
     pub elsewhere: Vec<RemotePort>,
 }
 
-/// An address of a segment that exists on every node, and its TCP ports.
+/// The address and TCP ports at which a segment's guests reach a platform service, such as a database. The
+/// address exists on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub address: IpAddr,
@@ -185,7 +187,7 @@ pub struct LocalPort {
     pub filter: PortFilter,
 }
 
-/// A port's exceptions from the default filter, which lets a guest send anything from its own addresses.
+/// Changes to a port's default packet filter. By default, a guest may send any traffic, but only from its own addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortFilter {
     /// A disabled port passes no traffic in either direction.
@@ -268,7 +270,8 @@ impl Source {
     }
 }
 
-/// An external address that leads to a port, and under which the port appears outside.
+/// A floating IP: an external address whose traffic goes to a port, and which is the source address of that
+/// port's outgoing traffic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floating {
     pub address: Ipv4Addr,

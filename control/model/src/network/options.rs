@@ -68,9 +68,9 @@ pub struct RouterOptions {
     pub is_disabled: bool,
     /// The external network that is the router's gateway. Floating IPs do not depend on it.
     pub external: Option<ResourceId>,
-    /// Subnets that are connected individually, each with the port that gives the router an address besides
-    /// the gateway's. If none of a network's subnets is listed, all of its subnets that have a gateway are
-    /// connected.
+    /// The subnets that are connected to the router individually. Each maps to an optional port, which gives
+    /// the router a second address besides the gateway address. If no subnet of a network is listed, all of
+    /// that network's subnets that have a gateway are connected.
     pub interfaces: BTreeMap<ResourceId, Option<ResourceId>>,
     pub routes: Vec<StaticRoute>,
 }
@@ -79,9 +79,10 @@ pub struct RouterOptions {
 pub struct PortOptions {
     /// The port passes no traffic.
     pub is_disabled: bool,
-    /// No security group applies, and the guest may use every address inside its router that is not the platform's.
+    /// No security group applies, and the guest may use any address in its router's internal networks, except
+    /// the platform's own addresses.
     pub has_no_port_security: bool,
-    /// The port has the listed addresses, however many, instead of one of each family.
+    /// The port has exactly the addresses in its spec, however many. Otherwise it gets one address of each IP family.
     pub has_exact_addresses: bool,
     /// A request for one more address from each of these subnets. `apply` allocates them and empties the list.
     pub allocate_from: Vec<ResourceId>,

@@ -11,7 +11,7 @@ pub struct IpRange {
     prefix: u8,
 }
 
-/// Why a string or a pair is not a valid IP range.
+/// Why a string, or an address with a prefix length, is not a valid IP range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     #[error("{0:?} is not a range of addresses, as 10.0.0.0/24 or fd00::/64 is")]

@@ -38,7 +38,8 @@ impl IpFamily {
     }
 }
 
-/// One rule for one address family. It keeps the form in which it was written, because tools such as Terraform compare that.
+/// A security group rule for one address family. It keeps the user's spelling, because tools such as
+/// Terraform compare what they read back with what they wrote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRule {
     pub direction: RuleDirection,

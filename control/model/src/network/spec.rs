@@ -93,7 +93,7 @@ pub struct SecurityGroup {
     /// Only the egress rules in `rules_by_id` apply. Otherwise the group allows all egress.
     #[serde(default, with = "Since::<3>")]
     pub restricts_egress: bool,
-    /// Further rules of both directions.
+    /// Ingress and egress rules that each have an id, in addition to `rules`.
     #[serde(default, with = "Since::<3>")]
     pub rules_by_id: BTreeMap<ResourceId, GroupRule>,
 }
@@ -105,7 +105,7 @@ impl SecurityGroup {
         self.rules.iter().map(|rule| rule.from).chain(peers).filter_map(|peer| peer.group())
     }
 
-    /// Removes the rules that refer to certain groups.
+    /// Removes the rules that refer to a security group for which `is_gone` is true.
     pub fn forget_groups(&mut self, is_gone: impl Fn(ResourceId) -> bool) {
         self.rules.retain(|rule| !rule.from.group().is_some_and(&is_gone));
         self.rules_by_id.retain(|_, rule| !rule.peer.and_then(|peer| peer.group()).is_some_and(&is_gone));
@@ -184,7 +184,7 @@ pub struct PortForward {
 pub struct VmNetwork {
     /// The VM's ports, in order. If empty, the VM gets one port in its project's own network.
     pub ports: Vec<NewPort>,
-    /// Creates a security group for this VM alone, in addition to those of its ports.
+    /// Ingress rules for a new security group that only this VM uses, in addition to the groups of its ports.
     pub allow: BTreeSet<Rule>,
     /// Gives the VM a floating IP, from the given external network or from any.
     pub public: Option<Public>,
@@ -218,7 +218,7 @@ pub enum NewPortId {
     /// The client chose the port's id. The guest sees ports that are created together in the order of their
     /// ids.
     Chosen(ResourceId),
-    /// This port is attached as it is, and outlives the VM. The other fields are not used.
+    /// Attaches this existing port unchanged; it outlives the VM. The other fields of the `NewPort` are ignored.
     Existing(ResourceId),
 }
 

@@ -10,17 +10,18 @@ use serde::{Deserialize, Serialize};
 use self::repository::{RepositoryReply, RepositoryRequest};
 use crate::{ResourceId, Timestamp};
 
-/// The object under which the city's state is stored.
+/// The placeholder object id under which a vault stores the city's state.
 pub const STATE: ResourceId = ResourceId::from_u128(0);
-/// Size of a piece before compression and encryption. Changing one byte of a volume resends this much.
+/// Size of the chunks into which data is split, before compression and encryption. Changing one byte of a
+/// volume resends this much.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Size of a chunk that does not compress, with the overhead of zstd and of the encryption.
+/// Maximum size of a stored piece: an incompressible chunk, plus the overhead of zstd and of the encryption.
 pub const PIECE_BYTES_MAX: usize = CHUNK_BYTES + (64 << 10);
 
 /// Identifies a piece: one encrypted file of a backup in the partner's vault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The end of the piece's retention, which is also its generation.
+    /// The end of the piece's retention. Pieces with the same end form a *generation*, which the partner removes together.
     pub until: Timestamp,
     /// A volume, a database, or [`STATE`].
     pub object: ResourceId,
@@ -33,7 +34,7 @@ pub struct Piece {
 pub struct Record {
     pub until: Timestamp,
     pub object: ResourceId,
-    /// Time by the home city's clock.
+    /// The time of the backup, by the clock of the city that made it.
     pub at: Timestamp,
     pub pieces: u32,
 }
@@ -46,7 +47,7 @@ impl Record {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultRequest {
-    /// Lists the newest backup of each object that was stored by then.
+    /// Lists the newest backup of each object. If `to` is set, backups that were stored after that time are ignored.
     List {
         to: Option<Timestamp>,
     },
@@ -93,7 +94,7 @@ pub struct Listing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredBackup {
     pub record: Record,
-    /// Time by the partner's clock, so that an intruder in the home city cannot backdate a backup.
+    /// When the backup was stored. The partner's clock is used, so that an intruder in the sending city cannot backdate a backup.
     pub stored_at: Timestamp,
     /// How many backups of the object there are, up to this one.
     pub count: u64,

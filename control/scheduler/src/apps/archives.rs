@@ -51,7 +51,8 @@ pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
         .collect()
 }
 
-/// A dump of a project's export is kept while its download runs, and otherwise like an unused upload.
+/// Whether the operation's files must still be kept. A dump for a project's export is kept while the export
+/// is being downloaded, and at least as long as an unused upload.
 fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
     let Some(ended_at) = operation.ended_at else { return true };
     let (work, age_ms) = (&operation.work, round.view.now.since_ms(ended_at));

@@ -64,7 +64,8 @@ impl<'a> Plan<'_, 'a> {
         let surplus = staying.iter().filter(|_| staying.len() > wanted);
         let surplus =
             surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
-        // Too many unhealthy instances would leave no room for a replacement.
+        // At the limit of twice the desired instances, no replacement can start. Drain an unhealthy instance
+        // to make room for one.
         let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
         let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
         let keeps_one = |(_, it): &&Placed<'a>| {

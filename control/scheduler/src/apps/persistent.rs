@@ -45,7 +45,7 @@ impl<'r, 'a> Resident<'r, 'a> {
         let plan = Plan { round, app };
         let is_local = |template: &&Template| template.local_share() == Some(share);
         let [next, live] = [app.status.next, app.status.live].map(|it| plan.template(it?).filter(is_local));
-        // The live release needs a server until the next one can replace it.
+        // Choose the share's server for the live release, until the next release starts to take over the files.
         let next = next.filter(|_| live.is_none() || plan.is_switching());
         Some(Self { template: next.or(live)?, plan })
     }
@@ -57,7 +57,7 @@ impl<'r, 'a> Resident<'r, 'a> {
             || self.plan.evictions().any(|it| it.node == node && !self.plan.is_stuck(it))
     }
 
-    /// Whether the application can start on the node. A stopped one needs nothing.
+    /// Whether the application can start on the node. Always true for a stopped application.
     pub(crate) fn accepts(&self, node: &Node) -> bool {
         let Plan { round, app } = self.plan;
         let is_unlucky = (app.status.failures.as_ref())
@@ -83,7 +83,8 @@ impl<'a> Plan<'_, 'a> {
         self.template(release).is_some_and(|it| it.persistence.is_some())
     }
 
-    /// The instances of other releases that merge into the persistent files or serve from them.
+    /// The instances of other releases that use the application's persistent files: they merge their package
+    /// into the files, or serve from them.
     fn rivals_of(&self, release: u64) -> impl Iterator<Item = Placed<'a>> {
         self.instances()
             .filter(move |(_, it)| it.release != release && it.job.merges() && self.is_persistent(it.release))
@@ -115,7 +116,7 @@ impl<'a> Plan<'_, 'a> {
                 && feasibility::obstacle_of_share_server(state, share, node).is_none()
                 && can_move_to(self.round, self.app, template, node)
         };
-        // A task keeps the share's server where it is.
+        // The share's server cannot move while the application has tasks.
         !self.has_tasks() && state.nodes.values().any(fits)
     }
 

@@ -106,7 +106,8 @@ impl<'a> Plan<'_, 'a> {
         if !new.is_empty() || is_making_room {
             return None;
         }
-        // No node has capacity. Remove an old instance, if that frees enough and another one is serving.
+        // No node has capacity for a new instance. Remove an old instance if that frees enough, but never the
+        // last one that is serving.
         let wanted = NewInstance::of(self.app, number, Job::Web(0))?;
         let makes_room = |(_, instance): &&Placed<'a>| {
             let others = self.serving(&old) - usize::from(self.is_serving(instance));

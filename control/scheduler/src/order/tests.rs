@@ -14,7 +14,8 @@ use scp_state::State;
 
 use super::*;
 
-/// Node sizes as (vCPUs, MiB). The last exceeds a million of both, so different amounts round to one share.
+/// Node sizes as (vCPUs, MiB). The last exceeds a million of both, so that different allocations round to the
+/// same parts per million in a rank.
 const SIZES: [(u64, u64); 4] = [(8, 4_096), (16, 8_192), (8, 8_192), (2_000_000, 3_000_000)];
 
 #[derive(Debug, Clone)]
@@ -27,7 +28,7 @@ struct Server {
     copy: Option<ReplicaStatus>,
 }
 
-/// A VM to place, and optionally an earlier VM to lift off its node first.
+/// A VM to place, and optionally an earlier VM whose resources are freed first (`Board::lift`).
 #[derive(Debug, Clone)]
 struct Ask {
     needs: (u64, u64, u64),
@@ -161,7 +162,7 @@ fn is_sound(order: &Order, board: &Board<'_>) -> bool {
 fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
     let state = a_city(servers);
     let mut vms: Vec<Vm> = asks.iter().enumerate().map(|(number, ask)| a_vm(number, ask)).collect();
-    // A third of the VMs are placed before the round starts, so that they can be lifted.
+    // Place a third of the VMs before the scheduler round starts, so that `Board::lift` has placed VMs to free.
     let present = vms.len() / 3;
     for vm in &mut vms[..present] {
         let node = NodeId(vm.id.0.as_u128() as u64 % servers.len() as u64);

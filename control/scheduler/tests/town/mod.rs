@@ -249,7 +249,7 @@ impl Town {
         self.rise_to(2);
     }
 
-    /// Upgrades all nodes by one protocol, and the city with them.
+    /// Upgrades all nodes to `protocol`, which is the next protocol version, and raises the city's format level to match.
     pub fn rise_to(&mut self, protocol: u32) {
         for node in self.state.nodes.values().cloned().collect::<Vec<_>>() {
             let profile = NodeProfile { protocol, ..node.profile };

@@ -19,8 +19,8 @@ const QUESTION_BYTES_MAX: usize = 8 << 10;
 const USER_BYTES_MAX: usize = 256;
 /// Size limit of a signed text with a certificate.
 const DOCUMENT_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of partner cities' audit statements, limited because all of them are in one row of a
-/// snapshot.
+/// Maximum number of partner cities whose signed audit log hashes (*witnesses*) are stored. All of them must
+/// fit in one row of a state snapshot.
 const WITNESSES_MAX: usize = 128;
 
 impl Effect for RecordAccess {
@@ -81,7 +81,8 @@ impl Effect for CountersignAudit {
         let held = state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, it)| it);
         let witness = match (held, self.witness.conflict) {
             (Some(held), _) if held.conflict.is_some() => return Ok(()),
-            // Keep the earlier signed text, because it proves what the partner's log held.
+            // The partner's audit log no longer contains a hash that the partner signed. Keep the earlier
+            // signed document as evidence of what that log held.
             (Some(held), conflict @ Some(AuditConflict::Theirs(_))) => {
                 AuditWitness { conflict, ..held.clone() }
             }

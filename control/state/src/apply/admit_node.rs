@@ -127,7 +127,8 @@ fn protocol_is_near(state: &State, id: NodeId, protocol: u32) -> Verdict {
         let fits = (city..=city.saturating_add(PROTOCOL_DISTANCE_MAX)).contains(&protocol);
         return if fits { Ok(()) } else { Err(Rejection::ProtocolTooFar { node: protocol, city }) };
     }
-    // Compare with each member, as release 0.1 does, which may apply the same command.
+    // At the first format level, compare with each member's protocol. Release 0.1 does so, and may apply the
+    // same command, so the results must agree.
     let others = state.nodes.values().filter(|node| node.id != id).map(|node| node.profile.protocol);
     let farthest = others.max_by_key(|other| other.abs_diff(protocol));
     match farthest {

@@ -33,8 +33,8 @@ impl Change<'_> {
         if let (Age::New, Actor::User(user, _)) = (age, self.actor) {
             after.creator = Some(user);
         }
-        // Also record the time if only the amended command caused an event, so that an object without
-        // annotations gets its first change time.
+        // Update the change time even if the annotations are unchanged, provided that the command wrapped in
+        // the `Amend` caused an event. This gives an object without annotations its first change time.
         if is_changed || !self.events.is_empty() {
             after.changed_at = self.now();
             self.state.tenancy.annotations.insert(subject, Arc::new(after));

@@ -87,7 +87,8 @@ impl Effect for RevokeApiToken {
 }
 
 impl Effect for RecordApiTokenUse {
-    /// Several nodes may propose this concurrently; the first one counts.
+    /// Records the time of the token's last use. Several nodes may propose this concurrently; only the first
+    /// proposal has an effect.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let now = change.now();
         let Some(token) = change.state.tenancy.api_tokens.get(&self.id) else {
@@ -136,7 +137,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
         proposal.command,
         Command::RecordApiTokenUse(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
     ) {
-        // These commands are the audit records of read access.
+        // These commands only record an access or an attempt, so the token's limits do not apply to them.
         return Ok(());
     }
     if matches!(note.subject, Subject::ApiToken(_)) {

@@ -105,8 +105,8 @@ impl Change<'_> {
             status.cron_handled.entry(job.clone()).or_insert(now);
         }
         let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
-        // After a failed first release there is no earlier template, so compare with the failed one. Stopping
-        // or scaling then does not run that release again.
+        // If the first release has failed, there is no live release to compare the template with, so compare with the
+        // failed one. Otherwise stopping or scaling the application would roll the failed template out again.
         let failed =
             status.releases.values().next_back().filter(|it| matches!(it.phase, ReleasePhase::Failed(_)));
         if status.newest().or(failed).is_none_or(|release| release.template != app.template) {

@@ -62,9 +62,9 @@ impl Change<'_> {
         }
     }
 
-    /// Selects the root file system of a new instance. A release that started on the servers' own packages
-    /// keeps using them where it can, because it may need a package that the city's root lacks, and only a
-    /// rollout can fail safely.
+    /// Selects the root file system of a new instance; `None` means the server's own packages. A release that
+    /// started on the servers' own packages keeps using them where it can. It may need a package that the
+    /// city-built root file system lacks, and that failure is harmless only during a rollout.
     fn select_root(&mut self, app: ResourceId, number: u64, node: NodeId) -> Option<ImageId> {
         let status = self.state.app(app).expect(KNOWN).status;
         let release = status.releases.get(&number).expect(KNOWN);
@@ -113,7 +113,8 @@ impl Change<'_> {
         let now = self.now();
         let status = self.app_status(key.app);
         status.instances.remove(&key.epoch);
-        // A rollout also waits for the build and the release command of a cancelled release.
+        // Restart the rollout's placement timeout if it was waiting for this instance. That includes the
+        // build or release command of a cancelled release.
         if status.next == Some(release) || matches!(job, Job::Build | Job::Release) {
             restart_waiting(status, now);
         }
@@ -141,7 +142,7 @@ impl Change<'_> {
         let (why, now) = (clipped(why, MESSAGE_BYTES_MAX), self.now());
         let status = self.app_status(key.app);
         if matches!(job, Job::Web(_)) && status.live == Some(release) {
-            // The instance stays until its back-off is over.
+            // Keep the failed instance's record; the scheduler replaces it after a backoff.
             let count = status.failures.as_ref().map_or(1, |failures| failures.count.saturating_add(1));
             status.failures = Some(Failures { count, node, why: why.clone() });
             let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);

@@ -76,7 +76,7 @@ impl Change<'_> {
         }
     }
 
-    /// A requester who is an approver and has logged in counts as the first of the two.
+    /// A requester who is an approver, and uses a login and not an API token, counts as the first of the two required approvers.
     fn count_requester(&mut self, user: UserId, request: &RequestApproval) {
         if let Some(own) = self.state.tenancy.approvals.get_mut(&self.index)
             && self.state.tenancy.approvers.get(&request.need.rule).is_some_and(|it| it.contains(&user))
@@ -89,7 +89,8 @@ impl Change<'_> {
         self.event(project.map_or(Subject::City, Subject::Project), project, EventKind::Approval(event));
     }
 
-    /// Stores the approval under the command's index, and forgets those that are no longer listed.
+    /// Stores the approval under the command's Raft index. Also drops expired approvals, and emergency
+    /// accesses whose reporting period is over.
     fn add_approval(&mut self, approval: Approval) -> Verdict {
         let now = self.now();
         let listed = || self.state.tenancy.approvals.values().filter(|it| it.is_listed(now));
@@ -191,7 +192,7 @@ impl Effect for DecideApproval {
             }
             let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
             match approval.is_emergency && (is_own || is_recent) {
-                // End the approval, but keep its record so that it is still reported.
+                // End the emergency access, but keep its record so that it is still reported.
                 true => {
                     approval.expires_at = approval.expires_at.min(now);
                     change.state.tenancy.approvals.insert(number, approval)

@@ -76,8 +76,8 @@ impl Change<'_> {
         }
     }
 
-    /// Whether the archive's size is within its limit. From level 4 on, users also store dumps as archives,
-    /// so they get the limit for images; the API limits their packages.
+    /// Whether the archive's size is within its limit. From format level 4 on, a user's archive may be a database dump,
+    /// so the limit for images applies; the API enforces the lower limit for application packages.
     fn has_valid_size(&self, archive: &CreateArchive) -> bool {
         let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
         let limit = if self.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };

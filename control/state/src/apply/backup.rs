@@ -7,8 +7,8 @@ use scp_model::{Level, NodeId, ResourceId, backup::BackupSchedule, holding::Hold
 use super::Change;
 
 impl Change<'_> {
-    /// Handles a schedule's change from `before` to `now`, which is `None` if it was deleted. Backups that it
-    /// no longer lists have expired, or are left behind.
+    /// Updates the backup holdings after a schedule changed from `before` to `now`, which is `None` if it was deleted.
+    /// Backups that the schedule no longer lists have expired, or remain in its folder as outside copies.
     pub(super) fn settle_backups(&mut self, before: &BackupSchedule, now: Option<&BackupSchedule>) {
         if now.is_none() {
             self.state.leave_folder(before);

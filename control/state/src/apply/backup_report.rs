@@ -76,7 +76,8 @@ fn fits(entry: &CatalogEntry) -> Verdict {
 }
 
 impl State {
-    /// Whether a snapshot belongs into a repository's catalog: this city or an ancestor made it, for that project.
+    /// Whether a snapshot belongs in a repository's catalog: it is of the repository's project, and was made
+    /// by this city or by one from which this city was rebuilt.
     pub fn may_adopt(&self, key: &RepositoryKey, entry: &CatalogEntry) -> bool {
         let city = entry.backup.city;
         (self.city.as_ref().is_some_and(|it| it.id == city) || self.backups.lineage.ancestor(city).is_some())
@@ -135,9 +136,9 @@ impl State {
         })
     }
 
-    /// Gives a discovered project its two-person rule. Unknown approvers are dropped, because an administrator
-    /// could create users with their ids. A rule under which nobody can approve would block the restore and all new
-    /// targets for a week, so it returns only with the project.
+    /// Restores the two-person rule of a project that was discovered in a backup target. Unknown approvers are dropped,
+    /// because an administrator could create users with their ids. If too few enabled approvers remain, the rule is
+    /// restored only later, with the project: it would otherwise block that restore and all new targets for a week.
     fn adopt_rule(&mut self, key: &RepositoryKey, approvers: Option<&BTreeSet<UserId>>) {
         let Some(mut approvers) = approvers.cloned() else { return };
         approvers.retain(|it| self.tenancy.users.contains_key(it));
@@ -171,8 +172,8 @@ impl State {
         }
         repository.add(entry);
         let Some(ticket) = ticket else { return };
-        // The first backup after a loss uploads the missing data again if the item still has it, which may
-        // repair broken snapshots.
+        // After the repository has lost data, an item's next backup uploads that data again if the item still
+        // has it. That may repair broken snapshots, so check them again.
         if repository.objects.get(&item).is_some_and(|it| it.saved_at.is_none()) {
             repository.recheck_broken();
         }
@@ -181,8 +182,8 @@ impl State {
             status.reread_at = now;
         }
         (status.saved_at, status.failure) = (Some(now), None);
-        // For the city, use the ticket's index: other nodes may report backups while the city's state is
-        // being saved, and that state does not include them.
+        // For the backup of the city's state, record the Raft index at which it was scheduled (`ticket.index`). Other
+        // nodes may have reported backups since, and the saved state does not include those.
         status.saved_index = if item == Subject::City { ticket.index } else { self.index };
         repository.attempted(item, ticket, now);
     }
@@ -301,8 +302,8 @@ impl Repository {
         }
     }
 
-    /// Records that the item's scheduled backup was attempted. A ticket from the future, issued before the
-    /// clock was corrected, is ignored.
+    /// Records that the item's backup was attempted in the run scheduled for `ticket.turn`. A time in the
+    /// future, which stems from before a clock correction, is ignored.
     fn attempted(&mut self, item: Subject, ticket: BackupTicket, now: Timestamp) {
         let status = self.objects.entry(item).or_default();
         if ticket.turn <= now.plus_ms(MINUTE_MS) {
@@ -346,7 +347,8 @@ impl Repository {
         if why.is_some() {
             self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
         } else if std::mem::take(&mut self.status.broken).keys().any(|it| !self.knows(it)) {
-            // Make a listing due, so that the repaired snapshots are added to the catalog.
+            // Schedule a listing of the repository's snapshots (the `Index` task), so that the repaired
+            // snapshots are added to the catalog.
             self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));
         }
     }
@@ -366,7 +368,7 @@ impl Repository {
         }
     }
 
-    /// Makes the check due if a snapshot is broken.
+    /// Schedules the repository's integrity check if any snapshot is broken.
     pub(super) fn recheck_broken(&mut self) {
         if !self.status.broken.is_empty() && !self.has_new_damage() {
             self.status.done_at.remove(&RepositoryTask::Check);

@@ -226,7 +226,8 @@ impl State {
             .of_project(project)
             .filter(|(key, it)| subject == key.owner() || it.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
-        // Skip an object that a restore is undoing, so that its earlier deletion time still counts.
+        // Skip an object that is deleted because its restore is being undone, so that its retention still
+        // counts from the original deletion.
         if keys.is_empty() || self.saved_object(subject).is_none() || self.is_held_by_restore(subject) {
             return;
         }
@@ -265,8 +266,8 @@ impl State {
         }
     }
 
-    /// Prepares a state that was read from a target for [`Self::begin_again`]: the lost objects are to be restored from that
-    /// target, as of `to`. `access` is how the new server reached it.
+    /// Prepares a state that was read from a backup target for the city's rebuild ([`Self::begin_again`]): the lost
+    /// objects are to be restored from that target, as of `to`. `access` is how the new server reached the target.
     pub fn expect_recovery(
         &mut self,
         name: &Name,

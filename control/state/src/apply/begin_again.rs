@@ -89,12 +89,13 @@ impl State {
         derived::rebuild(&mut state).map_err(inconsistent)?;
 
         let mut change = Change::new(&mut state, index, Actor::Local(*node));
-        // The backup can be several releases old. With no other server, the distance between protocols does not matter.
+        // The backup can be several releases old, and enrolment refuses a protocol that far ahead. With no other server
+        // that limit is pointless, so enrol with an accepted protocol, and then set the real one.
         let protocol = profile.protocol.min(change.state.protocol_max());
         admit_node::enrol(&mut change, *node, *public_key, &NodeProfile { protocol, ..profile.clone() })?;
         change.state.nodes.get_mut(node).expect("the node was just enrolled").profile.protocol =
             profile.protocol;
-        // No node is left that would have to remove these VMs first.
+        // Complete the pending VM deletions: the nodes that they waited for are gone.
         let deleted: Vec<VmId> =
             change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
         deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
@@ -104,7 +105,7 @@ impl State {
         change.advance_erasures();
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
         let events = change.events;
-        // No older server exists that would have to read the state.
+        // Raise the format level immediately, because no server of an older release has to read the state.
         if let Some(level) = state.level_within_reach(*now) {
             state.rise_to(level);
         }

@@ -202,7 +202,7 @@ fn in_place(state: &State, vm: &Vm) -> Option<Obstacle> {
     let node = state.nodes.get(&vm.node()?)?;
     let (wants, has) = (state.counts(vm), state.takes(vm));
     let room = feasibility::Room::of(state, node);
-    // Check only the resources that grow, so that an overcommitted node does not block the others.
+    // Check only the resources that grow, so that a node that is overcommitted in one resource still lets the VM grow in another.
     feasibility::shortage(wants.minus(has), room)?;
     let free = room.free.plus(has);
     feasibility::shortage(wants, feasibility::Room { free, ..room })

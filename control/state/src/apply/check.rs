@@ -31,7 +31,7 @@ pub(super) fn bytes_within(field: &str, length: usize, limit: usize) -> Verdict 
     }
 }
 
-/// [`bytes_within`] for commands of level 4 and later.
+/// Like [`bytes_within`], but the rejection has a coded message. For commands of format level 4 and later.
 pub(super) fn coded_bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
     match length {
         0 => Err(message::required().invalid(field)),
@@ -114,8 +114,8 @@ impl State {
         Ok(())
     }
 
-    /// Claims an unused name, as both the last check and the first change. This takes one pass through the
-    /// table instead of two.
+    /// Reserves a name, or fails if it is taken. Call it after a command's other checks and before its other
+    /// changes. Checking and inserting together takes one table lookup instead of two.
     pub(super) fn take_name(
         &mut self,
         scope: NameScope,

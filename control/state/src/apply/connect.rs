@@ -128,7 +128,7 @@ impl Change<'_> {
         let _ = self.whole(|change| change.connect(id, &VmNetwork::default()));
     }
 
-    /// Turns the VM's disk into a volume, which is then counted as one.
+    /// Creates the VM's root volume. The disk's size then counts against the quota as that volume, and not as part of the VM.
     pub(super) fn make_root(&mut self, id: VmId, replicas: u8) -> Verdict {
         let spec = self.state.known_vm(id)?.spec.clone();
         let size_mib = spec.resources.disk_mib;
@@ -153,7 +153,7 @@ impl Change<'_> {
             return Err(invalid("ports", format!("a VM has at most {}", resources::PORTS_OF_VM_MAX)));
         }
         for (at, new) in ports.iter().enumerate() {
-            // The first NIC keeps the address that the VM was created with.
+            // The first NIC gets the MAC address from the VM's spec.
             let (port, mac) = (derived_id(id.0, &format!("port {at}")), (at == 0).then_some(spec.mac));
             self.plug_port(id, new, PortDefaults { id: port, mac, group: own_group })?;
         }
@@ -323,7 +323,7 @@ impl Change<'_> {
         leads_to != BTreeSet::from([Some(vm)])
     }
 
-    /// Removes the references to this resource from resources that others created.
+    /// Removes the references to this resource from the resources that use it.
     pub(super) fn release(&mut self, key: ResourceKey) {
         let users: Vec<Arc<Resource>> = self
             .state

@@ -34,7 +34,7 @@ const SHUTDOWN_TIMEOUT_S_MAX: u32 = 24 * 3600;
 impl Effect for ControlVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let vm = change.state.known_vm(self.vm)?.clone();
-        // A deletion may be waiting for the guest to shut down.
+        // Allow `PowerOff` for a VM that is being deleted, because the deletion may be waiting for the guest to shut down.
         if vm.is_deleting() && self.action != VmAction::PowerOff {
             return Err(wrong_state(&vm, "being deleted"));
         }

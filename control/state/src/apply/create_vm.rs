@@ -66,8 +66,8 @@ impl Create for CreateVm {
         spec_is_acceptable(change.state.level, spec)?;
         super::hardware::is_acceptable(change.state, spec, None)?;
         match &self.attachments {
-            // The VM's volume already counts in the quota, and retains its image even if that has been
-            // deleted since.
+            // The VM boots from an existing volume, so skip the disk quota and the image check. The volume
+            // already counts against the quota, and retains its image even if that has been deleted since.
             Some(VmAttachments { disk: VmDisk::Existing(_), .. }) => {
                 let resources = Resources { disk_mib: 0, ..spec.resources };
                 may_exist(change.state, &VmSpec { resources, ..spec.clone() })?;

@@ -174,7 +174,7 @@ impl Change<'_> {
         let members =
             self.state.storage.databases.get(&id).map(|status| status.members.clone()).unwrap_or_default();
         members.into_keys().for_each(|node| self.take_member_off(id, node));
-        // The backups become unreadable, because their key is deleted with the database.
+        // End the holdings of the database's backups: they become unreadable, because their key is deleted with the database.
         let kept = self.state.storage.databases.get(&id).map(|status| status.backup.holders.clone());
         self.backups_held(id, &kept.unwrap_or_default(), &BTreeSet::new());
         self.state.storage.databases.remove(&id);
@@ -219,7 +219,7 @@ impl Change<'_> {
         }
     }
 
-    /// Marks a member for removal as soon as the others have all data without it.
+    /// Marks a member as leaving. It is removed as soon as the other members have all of the data.
     fn dismiss(&mut self, id: ResourceId, node: NodeId) {
         self.database(id, |status| {
             status.members.entry(node).and_modify(|member| member.is_leaving = true);
@@ -328,8 +328,8 @@ impl Change<'_> {
             MemberRun::Halted(_) if is_primary && fact.health.is_unverified => self.halt(id, false),
             MemberRun::Halted(position) if status.primary.is_none() => {
                 member.position = Some(*position);
-                // The former primary has stopped gracefully, and the others have replicated all of its log;
-                // now they halt too.
+                // In a switchover, the former primary has stopped gracefully and the replicas have all of its
+                // log, so the replicas halt next.
                 if status.is_planned && is_former {
                     status.revision = self.index;
                 }
@@ -362,7 +362,7 @@ impl Change<'_> {
         let new = new.filter(|(node, member)| !member.is_leaving && Some(**node) != status.primary);
         let new: Vec<NodeId> = new.map(|(node, _)| *node).collect();
         let away: Vec<NodeId> = status.confirmed().filter(|node| lost.contains(node)).collect();
-        // Some replica has to have the primary's data, unless the owner allows continuing without one.
+        // Unconfirm the lost replicas only if a confirmed replica remains, or if the database may run on its primary alone.
         let is_enough = status.confirmed().count() > away.len() || may_be_alone;
         for node in new {
             self.confirm(id, node, true);
@@ -398,8 +398,8 @@ impl Change<'_> {
                 let is_as_far = member.position == reached || scp_mutant::on("laggard-confirmed");
                 member.is_confirmed = *other != node && is_as_far;
                 member.position = None;
-                // The new primary no longer leaves, because it is needed more than any member that was to
-                // stay.
+                // Cancel a pending removal of the new primary, because it is needed more than any member that
+                // was to stay.
                 member.is_leaving &= *other != node;
             }
             (status.primary, status.former, status.is_planned) = (Some(node), None, false);
@@ -410,8 +410,9 @@ impl Change<'_> {
     }
 }
 
-/// Whether an unverified member may lack commits of a reachable member that has not reported its position.
-/// The unverified member limits the wait, by clearing its flag.
+/// Whether the choice of a primary must wait for a reachable member to report its log position. It must while
+/// some member is *unverified*: that member's disk may have been restored from a snapshot, so it may lack
+/// commits. The unverified member limits the wait by clearing its flag.
 fn awaits_comparison(state: &State, status: &DatabaseStatus) -> bool {
     let holders = || {
         let nodes = status.confirmed().chain(status.former);
@@ -419,7 +420,7 @@ fn awaits_comparison(state: &State, status: &DatabaseStatus) -> bool {
         up.filter_map(|node| status.members.get(&node))
     };
     let works = |member: &Member| member.phase != MemberPhase::Failing;
-    // A failing member that is unverified has just started, and its failure is often brief.
+    // Do not wait for a failing member, unless it is unverified: it has then just started, and its failure is often brief.
     holders().any(|it| it.health.is_unverified && works(it))
         && holders().any(|it| it.position.is_none() && (it.health.is_unverified || works(it)))
 }
@@ -451,7 +452,8 @@ pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     if !all_said && stopped.is_none() && !scp_mutant::on("first-standby-wins") {
         return None;
     }
-    // A former primary loses a tie, unless it has only restarted.
+    // Choose the member with the most advanced log. The former primary loses a tie, unless it halted only to
+    // have its data verified after a restart.
     let furthest = said.into_iter().max_by_key(|(node, at)| {
         (*at, Some(*node) == unverified_former, Some(*node) != status.former, *node)
     });

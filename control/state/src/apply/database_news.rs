@@ -52,7 +52,8 @@ impl State {
             }
             MemberRun::Halted(position) => match status.primary {
                 Some(primary) => primary == node && fact.health.is_unverified,
-                // A repeated report completes the choice after an awaited member has failed.
+                // Resend an unchanged position if a new primary can be chosen, for example because a member
+                // that was waited for has failed. The report triggers that choice.
                 None => member.position != Some(*position) || successor(self, fact.database).is_some(),
             },
             MemberRun::Following(_) | MemberRun::Starting | MemberRun::Failing(_) => false,

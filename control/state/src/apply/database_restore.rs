@@ -44,7 +44,7 @@ impl State {
 }
 
 impl Change<'_> {
-    /// Lists the files that a runner is about to store. Their database may not exist yet.
+    /// Lists as an outside copy the backup files that an operation's runner is about to store. Their database may not exist yet.
     pub(super) fn list_fetched(
         &mut self,
         files: ResourceId,

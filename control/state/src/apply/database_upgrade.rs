@@ -20,7 +20,7 @@ use scp_model::{
 use super::{Change, Effect, Verdict, database::known};
 use crate::State;
 
-/// How long an upgrade that has passed its rehearsal waits for all members to run.
+/// How long a major upgrade waits for all members to be running, after its trial run (rehearsal) has succeeded.
 const READY_MS_MAX: u64 = 10 * 60_000;
 const FORMER_VERSIONS_MAX: usize = 100;
 
@@ -28,7 +28,7 @@ const FORMER_VERSIONS_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UpgradeStep {
     Enter(UpgradePhase),
-    /// Holds the time at which the former version's backups end.
+    /// Switches the database to the new version. Holds the time at which the former version's backups end.
     Commit(Timestamp),
 }
 
@@ -144,7 +144,8 @@ impl State {
         Some(UpgradeStep::Enter(phase))
     }
 
-    /// Whether the target version is in the city, or on the servers of all members.
+    /// Whether the upgrade's target version is available: as a root file system that the city has built, or
+    /// installed on the servers of all members.
     fn has_upgrade_target(&self, status: &DatabaseStatus, database: &Database, upgrade: &Upgrade) -> bool {
         database.engine.recipe(&upgrade.to).is_some_and(|recipe| {
             let has_it = |node| self.nodes.get(node).is_some_and(|node| self.node_has(node, recipe));

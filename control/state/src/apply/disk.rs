@@ -111,7 +111,7 @@ fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resour
         .collect()
 }
 
-/// Whether another replica exists that can be resynced, or a place for one.
+/// Whether the volume has another replica that can be resynced, or some node can take a new replica.
 fn can_be_copied(state: &State, id: ResourceId) -> bool {
     let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
         return false;

@@ -21,7 +21,8 @@ use scp_model::{
 use super::{Change, Effect, Verdict, check::stale};
 use crate::{State, approvals::unamended, audit::created, vaults::fetched_id};
 
-/// Maximum number of erasure records. Beyond it, the oldest certificate can no longer be fetched.
+/// Maximum number of erasure records. Beyond it, the oldest record is dropped, and its erasure certificate
+/// can no longer be fetched.
 const ERASURES_MAX: usize = 10_000;
 /// Maximum length of each list in a record, which has to fit in a snapshot's frame.
 const LISTED_MAX: usize = 10_000;
@@ -208,7 +209,7 @@ impl Change<'_> {
         let own = self.state.resources.values().filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = own.map(|it| it.key()).filter(|key| is_due(key.kind)).collect();
         for key in keys.into_iter().rev() {
-            // A part may already have been dropped with its owner.
+            // The resource may already have been deleted with the resource that it belongs to.
             if self.state.resources.contains_key(&key) {
                 self.drop_resource(key);
             }

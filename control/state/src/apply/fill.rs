@@ -94,7 +94,7 @@ impl Change<'_> {
             FillStep::Abandon if self.state.fill_of(id).is_none() => return Ok(()),
             FillStep::Abandon => self.abandon_fill(id),
         }
-        // The event also keeps the step in the audit log.
+        // Without an event, this step would count as routine and be left out of the audit log.
         self.event(Subject::Resource(key), volume.project, EventKind::ResourceChanged);
         Ok(())
     }

@@ -112,8 +112,8 @@ impl Change<'_> {
         *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };
     }
 
-    /// Replaces the VM's UEFI variables and TPM state. They get new serials, so that the node replaces its
-    /// files at the next start. After a rejection the caller must roll the state back.
+    /// Replaces the VM's UEFI variables and TPM state. Their serial numbers change, so that the node replaces
+    /// its files at the VM's next start. After a rejection the caller must roll the state back.
     pub(super) fn restore_stores(&mut self, vm: &Vm, stores: &FirmwareStores) -> Verdict {
         let is_off =
             vm.spec.power == Power::Stopped && matches!(vm.status.phase, VmPhase::Bound | VmPhase::Stopped);

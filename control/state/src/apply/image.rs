@@ -18,7 +18,7 @@ use super::{
 use crate::{NameScope, State, derived, feasibility, limits::IMAGES_MAX};
 
 impl Effect for CreateImage {
-    /// The proposing node has the complete, verified data.
+    /// Creates the image. The proposing node already has its complete, verified data.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         insert(self, change)?;
         if let Some(origin) = &self.origin {
@@ -121,14 +121,15 @@ pub(super) fn sizes_are_possible(content: &ImageContent) -> Verdict {
 }
 
 impl Effect for DeleteImage {
-    /// No replica of the image is wanted any more; each node drops its own.
+    /// Deletes the image, unless a VM or a volume uses it. Each node then drops its own replica.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
         change.state.known_image(self.id)?;
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
-        // A volume that is being flattened retains the deleted image until it has copied the data.
+        // A volume that is being flattened (copying the image's data into its replicas) does not block the
+        // deletion. The image's data is retained until the copy is complete.
         let keeps_reading = |it: &Volume| it.flattening == Flattening::Off;
         let is_obstacle = |it: &&Resource| {
             !it.is_trashed()

@@ -18,7 +18,8 @@ use crate::State;
 /// A join request, and then its approval, extend the token's validity by this much, because administrators
 /// may not respond within an hour.
 const VALIDITY_MS: u64 = 24 * 3600 * 1000;
-/// Maximum age at which a city counts as new. It reaches its release's level within seconds of its founding.
+/// Maximum age at which a city counts as newly founded, and not as upgraded, when its format level rises. A
+/// new city reaches its release's level within seconds.
 pub(super) const NEW_CITY_AGE_MS_MAX: u64 = 10 * 60 * 1000;
 
 impl State {
@@ -35,7 +36,8 @@ impl State {
         tokens.filter_map(|token| Some((token, token.applicant.as_ref().filter(|it| !it.is_approved)?)))
     }
 
-    /// Switches approval on if the city was founded just now. `InitCity` cannot do it: every city starts at the first level.
+    /// Requires approval for joining servers if the city was founded just now. `InitCity` cannot set this,
+    /// because every city starts at the first format level, which lacks the setting.
     pub(crate) fn require_join_approval_if_new(&mut self) {
         let now = self.time;
         let is_new = |created_at| now.since_ms(created_at) < NEW_CITY_AGE_MS_MAX;

@@ -55,7 +55,8 @@ impl Effect for DealSecret {
         let before = Arc::make_mut(&mut change.state.keys).dealing.replace(self.dealing.clone());
         let old_code = before.map(|it| it.recovery_key);
         if change.state.level >= Level::FOURTH && old_code != Some(self.dealing.recovery_key) {
-            // The first code also finds folders with old keys: earlier states have those in the clear.
+            // Record that the existing backup folders keep their old keys. This also applies to the city's
+            // first recovery code, because earlier states contain those keys in clear text.
             let left = std::mem::take(&mut Arc::make_mut(&mut change.state.keys).left_folders);
             let schedules = change.state.each::<BackupSchedule>();
             let folders = schedules.map(|(_, it)| folder_id(it.repository)).chain(left).collect();
@@ -82,7 +83,8 @@ impl Change<'_> {
         let objects = self.state.objects_with_derived_keys();
         self.pin_keys(objects);
         Arc::make_mut(&mut self.state.keys).rotations.insert(generation, now);
-        // A target that an earlier rotation has stopped gets the state only if the city has no other.
+        // Schedule a backup of the city's state to each target in use, so that the new recovery code opens it. A target
+        // that has received no data since an earlier key rotation is included only if no target is in use.
         let is_in_use = |it: &BackupTarget| it.access.rotation == before || it.settings.accepts_old_key;
         let has_none = !self.state.backups.targets.values().any(is_in_use);
         each(&mut self.state.backups.targets, |target| {

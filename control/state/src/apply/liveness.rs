@@ -19,7 +19,7 @@ use super::{
 use crate::{State, level, limits::OBSERVERS_MAX};
 
 impl Effect for MarkNodeDown {
-    /// Placements stay until they are evacuated. Deletions that waited for this node complete.
+    /// Marks the node down. Its units stay placed there until they are evacuated. Deletions that waited for this node complete.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
         if !node.is_up() {
@@ -48,7 +48,8 @@ impl Effect for MarkNodeUp {
         if node.is_up() {
             return Err(stale(format!("node {} is up already", node.profile.name)));
         }
-        // The node was away when the level rose. Once upgraded, it reports its new protocol first.
+        // The city's format level rose while the node was down. The node cannot be marked up until it is
+        // upgraded and has reported its new protocol.
         if !level::knows(node, change.state.level) {
             let (node, Level(city)) = (node.profile.protocol, change.state.level);
             return Err(Rejection::ProtocolTooFar { node, city });
@@ -99,7 +100,7 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
     Err(invalid("evidence.observers", format!("{why}; a majority is needed")))
 }
 
-/// Whether any node other than the leader could have been queried about the missing node.
+/// Whether any node other than the leader could have been queried, as a witness, about the missing node `gone`.
 fn has_witness(state: &State, actor: Actor, gone: NodeId) -> bool {
     let leader = match actor {
         Actor::Leader(leader) | Actor::Local(leader) | Actor::Node(leader) => Some(leader),

@@ -67,8 +67,8 @@ impl Change<'_> {
             since: self.now(),
             earlier_failures: state.failed_migrations(vm, self.now()),
         };
-        // The eviction is not needed any more, because the node removes the VM's remains from earlier epochs
-        // before it prepares the migration.
+        // Drop an earlier eviction of the VM from the destination. It is redundant, because that node removes
+        // the VM's remains from earlier epochs before it prepares the migration.
         self.drop_eviction(to, Unit::Vm(vm.id));
         self.state.begin_holding(Holding::Unit(Unit::Vm(vm.id)), to);
         let allocated = self.state.derived.allocated.get_mut(&to).expect("a node has its sum");
@@ -201,8 +201,8 @@ impl Change<'_> {
 /// Why a migration cannot be handed over any more.
 fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<String> {
     let (from, to) = state.nodes.get(&migration.from).zip(state.nodes.get(&migration.to))?;
-    // The destination's waiting heads have the migration's epoch, so replicas refuse them if a later head has
-    // been granted.
+    // The volume heads that wait on the destination have the migration's epoch. If a volume has got a newer
+    // head since, its replicas would refuse the waiting one.
     let has_same_head = |volume: ResourceId| {
         let is_older = |head: Epoch| head < migration.epoch || scp_mutant::on("later-head-overlooked");
         state.grant(Unit::Head(volume), from.id).is_some_and(is_older)

@@ -9,7 +9,8 @@ use super::{Change, Effect, Verdict, admit_node};
 use crate::level;
 
 impl Effect for UpdateNode {
-    /// When the leader proposes it in that role, this command also raises the city's level; see [`level`].
+    /// Updates the node's profile. If the leader proposes the command as `Actor::Leader`, it also raises the
+    /// city's format level; see [`level`].
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         admit_node::set_profile(change, self.node, &self.profile)?;
         if level::is_raise(change.actor, self)

@@ -167,8 +167,8 @@ impl State {
 impl Change<'_> {
     fn start_operation(&mut self, id: OperationId, work: Work, runner: NodeId) -> Verdict {
         let operations = &self.state.operations;
-        // Treat a known id as a repeat: a workflow's id is derived from its request, and its sealed
-        // parameters cannot be compared.
+        // If the operation id exists, treat the command as a retry without comparing the parameters. They are
+        // encrypted and cannot be compared, and a workflow's id is derived from its request.
         if matches!(work, Work::Workflow(_)) && operations.get(id).is_some() {
             return Ok(());
         }
@@ -215,7 +215,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Sets a client's checkpoint. `changed_at` stays, because the scheduler detects a silent runner by it.
+    /// Records in a checkpoint that a download's client has renewed or released its lease. `changed_at` is
+    /// not updated, because the scheduler uses it to detect a silent runner.
     fn note_lease(&mut self, id: OperationId, checkpoint: &str) -> Verdict {
         if let Some(mut operation) = self.state.operations.running.get(&id).map(|it| Operation::clone(it)) {
             operation.checkpoints.insert(checkpoint.into(), self.index.to_string());
@@ -269,8 +270,8 @@ impl Change<'_> {
         }
     }
 
-    /// Cancels the unpublished restores that copy this project into a new one, because the erasure would not
-    /// reach the copy.
+    /// Cancels the restores that copy this project into a new one and can still be undone, because erasing
+    /// the project would not erase the copy.
     pub(super) fn cancel_copies_of(&mut self, project: ProjectId) {
         let source = Subject::Project(project);
         for (_, it) in self.state.operations.running.clone() {

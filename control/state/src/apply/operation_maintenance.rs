@@ -37,7 +37,7 @@ impl Change<'_> {
         }
         self.abandon_restores_of(operation);
         if !operation.is_published {
-            // A conversion that cannot be cancelled finishes without its operation.
+            // Ignore a refusal: a database upgrade whose data conversion cannot be cancelled finishes without its operation.
             let _ = self.cancel_upgrade_of(operation);
         }
         let Some(before) = drained else { return };
@@ -48,13 +48,13 @@ impl Change<'_> {
             operation.drained = Some(before);
             return;
         }
-        // Only an uncordon ends a drain.
+        // Only an uncordon ends a drain, so uncordon the node first, and then restore its previous setting.
         let uncordon = SetNodeSchedulable { node: before.node, schedulable: true };
         uncordon.apply(self).and_then(|()| before.apply(self)).expect("the node was found above");
     }
 
-    /// Cancels the database upgrade that the operation has started. Refused during a conversion from which no
-    /// replica can take over.
+    /// Cancels the database upgrade that the operation has started. Refused if the primary is converting its
+    /// data and no replica can take over.
     pub(super) fn cancel_upgrade_of(&mut self, operation: &Operation) -> Verdict {
         let is_running = |id: &ResourceId| {
             self.state.storage.databases.get(id).is_some_and(|it| it.upgrade_in_progress().is_some())

@@ -1,4 +1,4 @@
-//! Commands for the register of outside copies, and for the city's controller.
+//! Commands for the register of outside copies, and for the city's data controller (GDPR).
 
 use scp_model::{
     Actor, EventKind, Rejection, Subject,

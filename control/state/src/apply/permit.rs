@@ -50,11 +50,13 @@ fn forbidden(why: String) -> Rejection {
 
 /// Who may propose a command.
 enum Speaker {
-    /// Only this node itself.
+    /// Only the given node may propose the command.
     Only(NodeId),
-    /// This node, or any caller that the API, the leader or root on a member has authorised.
+    /// The given node may propose the command, and so may any caller authorised by the API, by the leader, or
+    /// by the root user of a server.
     Node(NodeId),
-    /// Any caller that the API, the leader or root on a member has authorised; no node on its own behalf.
+    /// Any caller authorised by the API, by the leader, or by the root user of a server may propose the
+    /// command. A node may not on its own behalf.
     Owner,
     /// A node that is not a member yet.
     Stranger,

@@ -71,8 +71,8 @@ impl Change<'_> {
     /// Places the VM on the node, and opens its volumes there. This command's index is the epoch.
     pub(super) fn grant(&mut self, id: VmId, node: NodeId) {
         if self.state.evictions.get(&(node, Unit::Vm(id))).is_some_and(|eviction| eviction.is_inert) {
-            // The eviction is not needed any more, because the node removes the VM's remains from earlier
-            // epochs before it starts the VM.
+            // Drop an earlier eviction of the VM from this node. It is redundant, because the node removes
+            // the VM's remains from earlier epochs before it starts the VM.
             self.drop_eviction(node, Unit::Vm(id));
         }
         self.connect_if_alone(id);

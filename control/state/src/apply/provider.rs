@@ -118,7 +118,7 @@ fn leave(change: &mut Change<'_>, mut user: User) {
     store(change, user);
 }
 
-/// Replaces a provider's user, with the roles of their groups.
+/// Stores a changed user of an identity provider, with the roles that follow from the user's groups.
 fn store(change: &mut Change<'_>, mut user: User) {
     let id = user.id;
     let (Some(account), Some(before)) = (&user.external, change.state.tenancy.users.get(&id)) else { return };

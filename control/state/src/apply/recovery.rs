@@ -15,7 +15,8 @@ use crate::{State, derived};
 const SERVERS_NEEDED_MAX: usize = 3;
 
 impl State {
-    /// Turns a state that was read from a target into the state of a rehearsal. This cannot be reversed.
+    /// Marks a state that was read from a backup target as a disaster recovery rehearsal, and pauses its
+    /// backups. This cannot be reversed.
     pub fn expect_rehearsal(&mut self) {
         Arc::make_mut(&mut self.backups.lineage).is_rehearsal = true;
         each(&mut self.backups.targets, |target| target.settings.is_paused = true);
@@ -52,7 +53,8 @@ impl State {
         lineage.servers_ready.clear();
     }
 
-    /// Retries the listings, so that a repeated recovery does not wait for the backoff of a failed one.
+    /// Clears the failures of the tasks that list each repository's snapshots, so that a repeated recovery
+    /// does not wait for their backoff.
     pub(super) fn retry_listings(&mut self) {
         each(&mut self.backups.repositories, |it| drop(it.status.failures.remove(&RepositoryTask::Index)));
     }

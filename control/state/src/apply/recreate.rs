@@ -30,15 +30,16 @@ use super::{Change, Effect, Verdict, archive, check::room_for, create_vm, effect
 use crate::{State, derived, limits::IMAGES_MAX, resources::restored};
 
 impl State {
-    /// Applies only the effect of a command, to a copy of the state on which an operation tries its steps.
+    /// Applies a command as a dry run, without authorisation or auditing. An operation calls this on a copy
+    /// of the state to test its steps.
     pub fn rehearse(&mut self, actor: Actor, command: &Command) -> Result<(), Rejection> {
         self.index += 1;
         let index = self.index;
         effect(command).apply(&mut Change::new(self, index, actor))
     }
 
-    /// A copy of the state without the objects of test restores and unpublished restores. Those are not in
-    /// use, so they must raise no warning.
+    /// A copy of the state without the objects of test restores, and of restores that can still be undone.
+    /// Those objects are not in use, so they must raise no warning.
     pub fn without_restores(&self) -> Self {
         let mut state = self.clone();
         for operation in self.operations.running.values().filter(|it| it.work.recreates() && !it.is_published)
@@ -79,8 +80,8 @@ impl Change<'_> {
         let Some((class, project)) = restoration.class.zip(self.state.project_of(subject)) else {
             return Ok(());
         };
-        // Without a class of its own, the object gets its project's most sensitive class. A refusal therefore
-        // matters only if that class is too low.
+        // If setting the object's saved data class is refused, the object gets its project's most sensitive
+        // class. The refusal is therefore an error only if that class is less sensitive than the saved one.
         let is_covered = class <= self.state.class_of_project(project);
         let declared = SetDataClass { subject, class: Some(class) }.apply(self);
         if is_covered { Ok(()) } else { declared }
@@ -199,7 +200,7 @@ impl Change<'_> {
         if spec.hardware.cd_drive.image().is_some_and(is_gone) {
             (spec.hardware.cd_drive, spec.hardware.boot) = (CdDrive::Empty, BootDevice::Disk);
         }
-        // A root disk counts as a volume.
+        // A root volume counts against the quota separately, so subtract its size from the VM's resources.
         let root = Resources {
             disk_mib: control.root.map_or(0, |_| spec.resources.disk_mib),
             ..Resources::default()
@@ -248,7 +249,7 @@ impl Change<'_> {
             let Ok(part) = self.state.known_resource(*key) else { continue };
             self.replace_resource(Resource { made_for: Some(id), ..Resource::clone(&part) });
         }
-        // Record a missing port, or the VM would get a new one in the project's own network.
+        // Set `has_lost_port` if the VM has no port; otherwise it would get a new one in the project's default network.
         let has_no_port = self.state.ports_of(id).next().is_none();
         if let Some(own) = self.state.compute.vms.get_mut(&id).map(|it| &mut it.control) {
             let disks = control.devices.iter().filter(|it| it.kind == Kind::Volume);
@@ -258,9 +259,9 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Releases the VMs and applications that an operation has held back; called before it is published. The
-    /// time that they were held does not count as waiting, and makes no cron job due. The change also wakes
-    /// the scheduler.
+    /// Lets the VMs and applications that a restore operation has held back start. Called before the
+    /// operation becomes irreversible. The time that they were held does not count as waiting for a node, and
+    /// makes no cron job due. The change also wakes the scheduler.
     pub(super) fn release_held(&mut self, operation: &Operation) {
         let now = self.now();
         for subject in operation.created.iter().copied() {

@@ -8,9 +8,9 @@ use super::{Change, Effect, Verdict, check::counted, database::only_member_on, v
 use crate::{Hold, NameScope, State, derived};
 
 impl Effect for RemoveNode {
-    /// With `force`, for a node that is down, its workloads become pending again and nothing is waited for.
-    /// Its key no longer belongs to a member, so the mesh refuses it; anything that it may still run is
-    /// fenced by epochs.
+    /// Removes the node. With `force`, a node that is down is removed without waiting, and its workloads
+    /// become pending again. The mesh then refuses the node's key, and anything that the node may still run
+    /// is fenced by epochs.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
         if change.state.nodes.len() == 1 {

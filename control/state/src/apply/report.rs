@@ -32,7 +32,7 @@ impl Effect for ReportBatch {
         at_most("reports in one batch", self.reports.len(), REPORTS_MAX)?;
         if scp_mutant::on("report-order") {
             let mut reports: Vec<&Report> = self.reports.iter().collect();
-            // The order of a hash map differs from process to process.
+            // Seeded bug: apply the reports in hash order, which differs from process to process.
             let seed = std::hash::RandomState::new();
             reports
                 .sort_by_cached_key(|report| std::hash::BuildHasher::hash_one(&seed, format!("{report:?}")));
@@ -138,7 +138,8 @@ impl Instance {
 fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     let seen_phase = seen.phase;
     match seen_phase {
-        // A node cannot report these phases: a pending VM has no node, and a VM that must go is an eviction.
+        // A node's report cannot put a VM into these two phases: a pending VM has no node, and a VM that is
+        // being deleted has only an eviction there.
         VmPhase::Pending => {}
         VmPhase::Deleting => deletion_delayed(change, instance, seen),
         VmPhase::Bound

@@ -61,7 +61,7 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
     }
 }
 
-/// Checks that every class that an object declares is among the project's classes.
+/// Checks that every data class declared by one of the project's objects is among the classes in `rules`.
 fn classes_suffice(state: &State, project: ProjectId, rules: &DataRules) -> Verdict {
     for (image, origin) in &state.compute.origins {
         let subject = Subject::Image(*image);
@@ -141,7 +141,7 @@ impl Effect for SetLegalBasis {
     }
 }
 
-/// The project of a subject that can declare a class.
+/// The project that owns the subject, if the subject is of a kind that can declare a data class.
 fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
     match subject {
         Subject::Vm(_) => state.project_of(subject),

@@ -65,7 +65,7 @@ impl Effect for ChangeResource {
         if from != to || volumes.is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
             from.into_iter().chain(to).try_for_each(|vm| change.state.is_unlocked(vm))?;
         }
-        // A paused guest cannot write what it has cached, nor release the disk.
+        // Refuse to detach a volume from a paused guest, which can neither flush its cache nor release the disk.
         let detached = from.filter(|_| from != to && volumes.is_some());
         detached.into_iter().try_for_each(|vm| change.state.is_not_paused(vm))?;
         let apply = |change: &mut Change<'_>, spec: Spec| {
@@ -84,7 +84,7 @@ impl Effect for ChangeResource {
         if let Some((asked, old)) = volumes.filter(|(asked, old)| asked.is_reverted_from(old))
             && let Some(snapshot) = asked.image.filter(|id| change.state.has_snapshot(self.id, *id))
         {
-            // The replicas are kept, so they also keep their base image.
+            // A revert to one of the volume's own snapshots keeps the replicas, so the spec must keep their base image.
             return change.whole(|change| {
                 apply(change, Spec::Volume(Volume { image: old.image, reverts: old.reverts, ..*asked }))?;
                 change.begin_revert(&before, snapshot)
@@ -126,17 +126,17 @@ impl Effect for SetResourceQuota {
     }
 }
 
-/// Names a resource or VM that uses this resource and so blocks its deletion. The resource's own parts do not
+/// Names a resource or VM that uses this resource and so blocks its deletion. A network's subnets do not
 /// count, because they are deleted with it.
 fn user_of(state: &State, resource: &Resource) -> Option<String> {
-    // A security group may refer to itself.
+    // A security group's rules may refer to the group itself, which does not block its deletion.
     let is_itself = |user: &Resource| user.key() == resource.key() && state.level >= scp_model::Level::THIRD;
     let mut users = state.users_of(resource.key()).filter(|user| !is_part(user) && !is_itself(user));
     let by = users.next().map(|user| format!("{} {}", user.spec.kind().word().replace('_', " "), user.name));
     by.or_else(|| resources::held_by(state, resource))
 }
 
-/// Whether the resource is meaningless without the resource that it uses.
+/// Whether the resource is only a part of the resource that it uses, as a subnet is of its network.
 fn is_part(user: &Resource) -> bool {
     matches!(user.spec, Spec::Subnet(_))
 }
@@ -249,7 +249,8 @@ impl Change<'_> {
         self.event(Subject::Resource(key), before.project, EventKind::ResourceChanged);
         match &before.spec {
             Spec::Volume(volume) => {
-                // The snapshots still have the data of the former image.
+                // Do not let a new image lower the volume's data class, because its snapshots still contain
+                // the former image's data.
                 if let Some(class) =
                     class.filter(|it| self.state.class_of_copy(key.id).is_some_and(|now| now < *it))
                 {
@@ -319,7 +320,7 @@ impl Change<'_> {
         }
     }
 
-    /// Removes the resource and its parts.
+    /// Removes the resource and its parts, such as a network's subnets.
     pub(super) fn drop_resource(&mut self, key: ResourceKey) {
         self.state.note_deletion(Subject::Resource(key));
         let parts: Vec<ResourceKey> =

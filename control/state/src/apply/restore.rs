@@ -71,7 +71,7 @@ impl Change<'_> {
     fn restore_vm(&mut self, mut root: Resource, vm: &DeletedVm, name: &Name) -> Verdict {
         let (id, project) = (vm.id, vm.spec.project);
         let spec = VmSpec { name: name.clone(), reboots: 0, ..vm.spec.clone() };
-        // The VM's disk is counted as a volume.
+        // Exclude the disk from the VM's quota usage, because its root volume is counted separately.
         let resources = Resources { disk_mib: 0, ..spec.resources };
         create_vm::may_exist(self.state, &VmSpec { resources, ..spec.clone() })?;
         create_vm::insert(self, id, &spec);
@@ -132,7 +132,7 @@ impl Change<'_> {
             self.restore_resource(Resource { name, made_for: Some(id), trashed: None, ..entry })?;
             self.trash_event(subject, TrashEvent::Restored);
         }
-        // A volume may have been restored separately.
+        // Also reattach the volumes that were deleted with the VM, but have been restored from the trash separately.
         for disk in vm.disks.iter().filter(|disk| disk.is_deleted_with_vm) {
             self.reattach(project, ResourceKey { kind: Kind::Volume, id: disk.id }, |spec| {
                 attached_to(id, spec)

@@ -48,7 +48,7 @@ impl Effect for MoveRouterAddress {
 }
 
 impl Change<'_> {
-    /// Called when an export begins or ends. A new head fences whatever used the volume before.
+    /// Removes the volume's server when an iSCSI export begins or ends. A new head fences whatever used the volume before.
     pub(super) fn end_server(&mut self, volume: ResourceId) {
         let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
         status.server = None;

@@ -64,7 +64,8 @@ impl Effect for UseSecondFactor {
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         let factor = &mut user.second_factor;
         let is_used = self.code != UsedCode::Wrong && !factor.accepts(self.code);
-        // During the delay, right and wrong codes get the same rejection, so concurrent guesses reveal nothing.
+        // During the delay that follows too many wrong TOTP codes, right and wrong codes get the same
+        // rejection, so concurrent guesses reveal nothing.
         if user.totp.is_none() || is_used || factor.delay_ms(now) > 0 {
             return Err(message::login_code_used().stale());
         }

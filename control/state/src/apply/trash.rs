@@ -206,7 +206,7 @@ impl Change<'_> {
             (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
                 .then_some((floating, port.id))
         });
-        // A VM in the trash must not keep its CD image from being deleted.
+        // Eject the CD, so that a VM in the trash does not block the deletion of the CD's image.
         let mut spec = (*vm.spec).clone();
         spec.hardware.cd_drive = spec.hardware.cd_drive.ejected();
         let deleted = DeletedVm {
@@ -263,8 +263,8 @@ impl Change<'_> {
     fn set_dormant(&mut self, id: ResourceId, is_dormant: bool) {
         let (before, now) = (self.state.takes_of_member(id), self.now());
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
-        // Do this even if the database stays awake: a plan that was made for the trash is stale after a
-        // restore.
+        // Start a new revision even if `is_dormant` does not change, so that a scheduler plan made while the
+        // database was in the trash is stale after its restore.
         status.revision = self.index;
         if std::mem::replace(&mut status.is_dormant, is_dormant) == is_dormant {
             return;

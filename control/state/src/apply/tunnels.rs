@@ -32,8 +32,8 @@ impl State {
         self.tunnel_nodes().filter(|node| node.is_up() && node.wireguard_key().is_none())
     }
 
-    /// Offers encryption only to a new city. An upgraded city stays unchanged, because encryption lowers the
-    /// MTU of its guests.
+    /// Lets a newly founded city enable tunnel encryption automatically. An upgraded city stays unchanged,
+    /// because encryption lowers the MTU of its guests.
     pub(crate) fn offer_tunnel_encryption_if_new(&mut self) {
         let now = self.time;
         let is_new = |created_at| now.since_ms(created_at) < NEW_CITY_AGE_MS_MAX;

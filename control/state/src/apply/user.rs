@@ -97,7 +97,7 @@ impl Effect for UpdateUser {
         if let Some(hash) = &self.password_hash {
             line_within("password_hash", hash, PASSWORD_HASH_BYTES_MAX)?;
             changed.password_hash.clone_from(hash);
-            // Lift a delay caused by somebody who knew the old password.
+            // Reset the delay after wrong TOTP codes, which may have been caused by somebody who knew the old password.
             changed.second_factor.wrong_codes = 0;
         }
         if let Some(roles) = &self.city_roles {

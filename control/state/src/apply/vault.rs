@@ -217,8 +217,8 @@ impl Change<'_> {
         }
     }
 
-    /// Restores a lost database in the same way as a copy of another one. It keeps its id, addresses, users
-    /// and bindings.
+    /// Restores a lost database in place, by the same mechanism that creates a database from another one's
+    /// backups. It keeps its id, addresses, users and bindings.
     pub(super) fn restore_lost_database(
         &mut self,
         id: ResourceId,

@@ -96,8 +96,8 @@ impl Change<'_> {
     pub(super) fn attach_root(&mut self, vm: VmId, root: AttachedVolume) -> Verdict {
         let spec = self.state.known_vm(vm)?.spec.clone();
         let volume = self.attach_volume(vm, root)?;
-        // A VM that names no image holds no reference to its volume's image, so that image can be deleted
-        // after the volume is flattened.
+        // The VM must name its boot volume's image, or no image. In the second case it holds no reference to
+        // the image, which can then be deleted once the volume has copied its data.
         let image = volume.image.filter(|id| self.state.compute.images.contains_key(id));
         if !spec.has_blank_disk && image != spec.base_image() {
             return Err(invalid("boot_volume", "did not begin as the VM's image"));

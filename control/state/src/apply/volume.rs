@@ -299,7 +299,8 @@ impl Change<'_> {
         self.settle_head(id);
     }
 
-    /// Records the flush mark that the replicas have proved to the head.
+    /// Records a head's report: the flush mark that the replicas have stored, and the replicas that the head
+    /// refuses because they may lack writes.
     pub(super) fn volume_proved(
         &mut self,
         id: ResourceId,
@@ -334,8 +335,8 @@ impl Change<'_> {
         }
     }
 
-    /// Records a node's report about its replica's file. When damage appears or disappears, the head gets a
-    /// new order.
+    /// Records a node's report about its replica's file. When damage appears or disappears, a new revision
+    /// sends the head its updated configuration.
     pub(super) fn replica_storage_seen(
         &mut self,
         id: ResourceId,
@@ -394,16 +395,16 @@ impl Change<'_> {
 /// Records that the newest head has shut down cleanly.
 fn note_closed(status: &mut VolumeStatus) {
     status.contents = Contents::Equal;
-    // A head that has reported a flush mark also writes the closing mark to its replicas, so require that
-    // mark from now on.
+    // A head that has reported a flush mark also writes a final mark to its replicas when it shuts down, so
+    // the replicas must have that final mark from now on.
     if status.mark.epoch == status.epoch {
         status.mark = Mark::closing(status.epoch);
     }
 }
 
-/// The node for a volume's head: that of the restore's runner, of the VM, or of the server of the share or
-/// export. Otherwise a head exists only while a replica needs a resync, repair or verification, a flattened volume needs a
-/// flush mark, or a revert is in progress.
+/// The node on which a volume's head should run: that of the restore's runner, of the VM, or of the server of
+/// the share or iSCSI export. A volume with none of these has a head only for maintenance: to resync, repair
+/// or verify a replica, to write the flush mark that completes a flattening, or to revert the volume.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
@@ -435,8 +436,8 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
-    // If a policy forbids every node with a current replica, the head runs beside a new replica and reads
-    // from those nodes.
+    // If a residency policy bars the head from every node with a current replica, the head runs on the node
+    // of a new replica, and reads the current ones over the network.
     let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
     has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()

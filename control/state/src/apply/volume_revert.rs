@@ -73,8 +73,8 @@ impl Change<'_> {
         }
     }
 
-    /// If `image` is a snapshot, has its data written into the volume, because a snapshot has no file that
-    /// new replicas could read from.
+    /// If `image` is a snapshot, starts copying its data into the volume, because a snapshot has no image
+    /// file that new replicas could read from.
     pub(super) fn fill_if_snapshot(&mut self, volume: ResourceId, image: Option<ImageId>) {
         if let Some(image) =
             image.filter(|id| self.state.compute.images.get(id).is_some_and(|it| it.is_in_replicas()))

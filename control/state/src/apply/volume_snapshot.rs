@@ -32,7 +32,7 @@ impl State {
         snapshot.is_some_and(|it| matches!(it.owner, SnapshotOwner::Export(_)))
     }
 
-    /// The snapshots that a download owns, each with its volume.
+    /// The snapshots that an export's download operation owns, each with its volume.
     pub fn export_snapshots(&self, download: OperationId) -> Vec<(ResourceId, &VolumeSnapshot)> {
         let all = self
             .storage
@@ -101,7 +101,7 @@ impl State {
             SnapshotOwner::Release { app, .. } => {
                 let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
                 releases += usize::from(it.is_taken);
-                // Keep the snapshot if a rollback may be about to use it.
+                // Keep an old snapshot while an operation on the application runs, because that may be a rollback that needs it.
                 let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
                 is_old && self.operations.running.values().all(|it| it.work.subject() != app)
             }
@@ -194,7 +194,8 @@ impl Change<'_> {
         volumes.into_iter().for_each(|volume| self.settle_snapshots(volume));
     }
 
-    /// Removes the snapshots that nothing needs, and a purged volume with its last one.
+    /// Removes the volume's snapshots that nothing needs. A volume that was purged from the trash is removed
+    /// with its last snapshot.
     pub(super) fn settle_snapshots(&mut self, volume: ResourceId) {
         let Some(status) = self.state.storage.volumes.get(&volume) else { return };
         let mut surplus = self.state.surplus_snapshots(&status.snapshots);
@@ -229,7 +230,7 @@ impl Change<'_> {
                 .is_protected = false;
             RetireImage { id }.apply(self).expect("the image is not protected");
         }
-        // Some deleted images were retained only as the base of the lost replicas.
+        // Release the deleted images that were retained only as base images of the lost replicas.
         let deleted = self.state.compute.images.values().filter(|it| it.is_deleted && !it.is_archive);
         for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
             self.release_image(id);

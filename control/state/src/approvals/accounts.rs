@@ -15,7 +15,8 @@ use crate::State;
 impl State {
     pub(super) fn account_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
         let takeover = |id: UserId, what: &str| match self.tenancy.users.get(&id) {
-            // An API token does not count as its owner: somebody else may have created it.
+            // Users need no approval to change their own account, unless they use an API token: somebody else
+            // may have created the token.
             Some(user)
                 if actor.without_address() != Actor::User(id, None)
                     || matches!(actor, Actor::Program { .. }) =>
@@ -53,7 +54,7 @@ impl State {
     }
 
     /// The approvals needed to change an identity provider. A provider can grant any role and authenticate
-    /// any of its users, so every rule applies.
+    /// any of its users, so every two-person rule applies.
     fn provider_needs(&self, change: &ChangeLogins) -> Vec<ApprovalNeed> {
         let what = match change {
             ChangeLogins::SetProvider { name, provider } => {
@@ -104,7 +105,7 @@ impl State {
         need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
     }
 
-    /// The approvals needed to take over an account: one for each rule under which it has privileges.
+    /// The approvals needed to take over an account: one for each two-person rule under which the account has privileges.
     fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
         let named =
             self.tenancy.approvers.iter().filter(|(_, it)| it.contains(&user.id)).map(|(rule, _)| *rule);

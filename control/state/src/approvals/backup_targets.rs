@@ -1,4 +1,4 @@
-//! The approvals for changes of backup targets. A target holds every project, so every rule applies.
+//! The approvals for changes of backup targets. A target holds every project, so every two-person rule applies.
 
 use scp_model::{
     Command, Name, ProjectId, Subject,

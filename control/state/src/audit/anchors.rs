@@ -13,14 +13,16 @@ pub const RETENTION_MS: u64 = 400 * DAY_MS;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditAnchors {
-    /// Some server has written every entry after this index. Earlier ones may precede the audit log, or a restore of the city.
+    /// The audit log is complete after this Raft index: some server has written every later entry. Earlier
+    /// entries may be missing, because they predate the audit log or a restore of the city.
     pub complete_after: Option<u64>,
-    /// The latest exchange of hashes under each treaty, and its time.
+    /// The latest exchange of signed audit log hashes with each partner city, and its time, by treaty.
     pub witnesses: BTreeMap<ResourceId, (Timestamp, AuditWitness)>,
 }
 
 impl State {
-    /// The latest exchange of hashes with each partner city. One under an earlier treaty does not count.
+    /// The latest exchange of signed audit log hashes with each partner city. An exchange from before the
+    /// current treaty is ignored.
     pub fn audit_witnesses(&self) -> impl Iterator<Item = (&Resource, &AuditWitness)> {
         self.each::<Treaty>().filter_map(|(treaty, _)| {
             let (at, witness) = self.audit.witnesses.get(&treaty.id)?;
@@ -28,7 +30,7 @@ impl State {
         })
     }
 
-    /// Called when the city rises to level 3.
+    /// Records that the audit log is complete from the current index on. Called when the city rises to format level 3.
     pub(crate) fn anchor_audit(&mut self) {
         self.audit = std::sync::Arc::new(AuditAnchors {
             complete_after: Some(self.index),

@@ -19,7 +19,7 @@ use crate::State;
 
 /// A new object gets this long to receive its data before its first backup.
 const SETTLE_MS: u64 = 3 * MINUTE_MS;
-/// A backup waits this long for a database's first full backup on its own servers.
+/// How long a backup to a target waits for a new database to complete its first full backup on the city's servers.
 const FIRST_FULL_MS: u64 = 30 * MINUTE_MS;
 /// Maximum time by which slow backups of other items may delay the backup of the city's state.
 const CITY_DELAY_MS: u64 = 2 * HOUR_MS;
@@ -60,8 +60,8 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// The backup status of one item. `follows` is the Raft index of the last backup that the item's backup
-    /// must come after.
+    /// The backup status of one item. `follows` is the Raft index of the newest backup among the items that
+    /// must be saved before this one; the item is due again if its own backup is older.
     fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
         let Self { state, target, repository, has_worker, now } = *self;
         let (item, turn, every_ms) = (backup.item.subject, target.turn(now), target.settings.every_ms());
@@ -116,7 +116,8 @@ impl Plan<'_> {
         let (mut follows, mut all) = (BTreeMap::<Subject, u64>::new(), Vec::new());
         for backup in items {
             let standing = self.standing(backup, follows.get(&backup.item.subject).copied().unwrap_or(0));
-            // A retry may fail again, so the items that come after this one wait for its result.
+            // If this item is about to be saved, the items that must be saved after it become due too. A
+            // retry may fail again, so in that case they become due only once it succeeds.
             let is_imminent = standing.ticket.is_some() && standing.status.failure.is_none();
             let index = if is_imminent { u64::MAX } else { standing.status.saved_index };
             for follower in backup.parts.iter().flat_map(|it| &it.uses).chain([&project]) {
@@ -159,7 +160,7 @@ impl Repository {
 }
 
 impl State {
-    /// Whether no repair has read all data since damage was last reported.
+    /// Whether damage was reported in the repository, and no repair has read all of its data since.
     pub fn has_new_damage(&self, key: &RepositoryKey) -> bool {
         self.backups.repositories.get(key).is_some_and(|it| it.has_new_damage())
     }
@@ -170,7 +171,8 @@ impl State {
             && self.backup_hold(&key.target).is_none()
     }
 
-    /// Whether the result of a run depends on a listing or a repair that is due.
+    /// Whether a backup run's result still depends on maintenance that is due: listing the repository's
+    /// snapshots, or repairing its damage.
     pub fn awaits_maintenance(&self, key: &RepositoryKey, now: Timestamp) -> bool {
         let Some(repository) = self.backup_plan(key, now).and_then(|it| it.repository) else { return false };
         let due = self.backup_tasks_due(key, now);
@@ -193,7 +195,8 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Every item that goes to a target; the city is the last. Empty under a [hold](Self::backup_hold).
+    /// The backup status of every item that goes to a target, with the city's state last. Empty while the
+    /// target's backups are on [hold](Self::backup_hold).
     pub fn backup_standings(&self, target: &Name, now: Timestamp) -> Vec<ItemStanding> {
         let keys = self.repositories_of(target);
         let mut all: Vec<_> = keys.iter().flat_map(|key| self.project_standings(key, now)).collect();
@@ -241,8 +244,8 @@ impl State {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
         let is_writable = !target.settings.is_paused;
         let Some(repository) = self.backups.repositories.get(key) else {
-            // A repository is normally claimed by its first backup. While backups are on hold, a listing
-            // claims it instead.
+            // A repository normally gets its record when a node claims it for the first backup. While backups
+            // are on hold, schedule a listing of its snapshots (`Index`), which claims it instead.
             let may_exist = self.creation_time(key.owner()) <= target.added_at
                 && self.bars_from_target(key, now).is_none();
             let hold = self
@@ -289,7 +292,7 @@ impl State {
         awaits_prune || !repository.expired.is_empty() || self.is_obsolete(key, repository, now)
     }
 
-    /// Whether the project is erased, or gets no more backups and has none left.
+    /// Whether the repository is no longer needed: its project is erased, or gets no more backups and has none left.
     fn is_obsolete(&self, key: &RepositoryKey, repository: &Repository, now: Timestamp) -> bool {
         let Some(project) = key.project else { return false };
         let has_ended =

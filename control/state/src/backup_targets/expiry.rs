@@ -18,7 +18,8 @@ use scp_model::{
 use super::BackupHistory;
 use crate::State;
 
-/// The backups of an item that the retention keeps, the oldest first. Only the newest snapshot of a chain counts.
+/// The backups of an item that the retention policy keeps, oldest first. Of a database's chain (a full backup
+/// with its subsequent log), only the newest snapshot counts.
 fn retained<'a>(
     history: &BackupHistory<'a>,
     item: Subject,
@@ -87,7 +88,8 @@ impl State {
         for subject in history.objects().into_iter().map(|it| it.subject).filter(|it| !has_ended(*it)) {
             let mut own = retained(&history, subject, settings, now);
             let last = history.entries(subject).last().copied();
-            // A volume that has since been attached to a VM is now saved in that VM's backups.
+            // A volume that was attached to a VM is saved in that VM's backups. No newer backups of its own
+            // displace the old ones, so expire those by age.
             if last.is_some_and(|it| it.backup.item.subject != subject) {
                 own.retain(|it| !is_past(it.backup.at));
             }
@@ -107,8 +109,8 @@ impl State {
             );
         }
         let kept: BTreeSet<Digest> = kept.into_iter().map(|it| it.snapshot).collect();
-        // If the city that this one was rebuilt from still writes backups, it is alive and expires them
-        // itself.
+        // Never expire backups that the original city wrote after this city was rebuilt from it. That city is
+        // evidently still running, and expires them itself.
         let own = history.repository.catalog.values().filter(|entry| {
             self.backups.lineage.ancestor(entry.backup.city).is_none_or(|it| entry.backup.at <= it.rebuilt_at)
         });

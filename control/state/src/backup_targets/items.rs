@@ -25,7 +25,7 @@ impl State {
         })
     }
 
-    /// An object as a backup would name it now; `None` if it is deleted, or of a kind without backups.
+    /// Describes an object as a backup made now would record it; `None` if it is deleted, or of a kind without backups.
     pub fn saved_object(&self, subject: Subject) -> Option<SavedObject> {
         let mut uses = Vec::new();
         let kind = match subject {
@@ -48,7 +48,7 @@ impl State {
         Some(SavedObject { subject, kind, name: self.name_of(subject)?.clone(), uses })
     }
 
-    /// The item whose backups contain an object.
+    /// The backup item (the subject of a restic snapshot) that contains an object, such as the VM for an attached volume.
     pub fn backup_item_of(&self, subject: Subject) -> Option<Subject> {
         match subject {
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
@@ -82,7 +82,7 @@ impl State {
         stores
     }
 
-    /// Describes a backup of an item at this instant. The worker adds the sizes, the consistency and the chain.
+    /// Describes a backup of an item at time `at`. The node that makes the backup fills in the sizes, `consistency` and `chain`.
     pub fn describe_backup(&self, item: Subject, at: Timestamp) -> Option<BackupDescription> {
         let project = self.project_of(item).and_then(|it| self.tenancy.projects.get(&it));
         let apps = project.into_iter().flat_map(|it| self.resources_in(it.id, Kind::App));

@@ -23,11 +23,12 @@ pub struct BackupHistory<'a> {
 pub struct RestorePoint<'a> {
     pub repository: &'a RepositoryKey,
     pub object: &'a SavedObject,
-    /// The instant that the object returns to. Databases are recovered to it, or to the end of their chain if that is earlier.
+    /// The point in time that the object is restored to. Databases are recovered to this time, or to the end
+    /// of their backed-up log if that is earlier.
     pub at: Timestamp,
     /// The backup that contains the object.
     pub entry: &'a CatalogEntry,
-    /// One backup for each of the object's `uses`.
+    /// For an application: one backup for each of its databases and additional shares (`SavedObject::uses`).
     pub used: Vec<&'a CatalogEntry>,
     /// The project's backup with the object's settings and images.
     pub settings: Option<&'a CatalogEntry>,
@@ -36,7 +37,7 @@ pub struct RestorePoint<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct RestoreQuery<'a> {
     pub kind: SavedKind,
-    /// An id, the present name, or the name in a backup.
+    /// The object to restore, by its id, its current name, or its name in a backup.
     pub name: &'a str,
     /// The projects to search, deleted ones too.
     pub projects: &'a [ProjectId],
@@ -49,9 +50,9 @@ pub struct RestoreQuery<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unresolved<'a> {
     NoBackup,
-    /// The object has backups, and no complete restore point by that time.
+    /// The object has backups, but no complete restore point at or before the requested time.
     NoPoint,
-    /// The best point of each object that has or had the name.
+    /// Several objects have or had the requested name. Holds the best restore point of each.
     Ambiguous(Vec<RestorePoint<'a>>),
 }
 
@@ -87,7 +88,7 @@ impl<'a> BackupHistory<'a> {
         subject.id() == text || former.chain(self.state.name_of(subject)).any(|it| it.as_str() == text)
     }
 
-    /// All complete points of an object, the oldest first.
+    /// All complete restore points of an object, oldest first.
     pub fn points(&self, subject: Subject) -> Vec<RestorePoint<'a>> {
         self.entries(subject)
             .iter()
@@ -98,8 +99,8 @@ impl<'a> BackupHistory<'a> {
 
     /// The last complete point of an object up to a time.
     ///
-    /// The default excludes what a rebuild to an earlier time has discarded, and prefers backups that a wrong clock has not put
-    /// into the future.
+    /// If `to` is `None`, the search excludes what a rebuild to an earlier time has discarded, and prefers
+    /// backups that a wrong clock has not put into the future.
     pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
         let last_until = |end: Timestamp| {
             let limited = self.entries(subject).iter().map(|entry| {
@@ -164,8 +165,8 @@ impl<'a> BackupHistory<'a> {
         })
     }
 
-    /// The backup to restore together with an application at time `at`: for a database the newest chain that
-    /// covers that time, for a share the nearest backup.
+    /// The backup of a database or share to restore together with its application at time `at`. For a database this is
+    /// the newest chain (full backup plus log) that covers that time, for a share the backup nearest in time.
     fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
         let mut entries = self.intact(subject).into_iter();
         match self.entries(subject).first()?.backup.chain {

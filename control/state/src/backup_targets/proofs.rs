@@ -22,8 +22,8 @@ struct Candidate<'a> {
 }
 
 impl State {
-    /// The test restores that are due: first failed ones after a day, then the services that were tested
-    /// longest ago. None runs on a target's first day, which is left to its first backups.
+    /// The test restores (*proofs*) that are due: first those that failed at least a day ago, then the services that
+    /// were tested longest ago. None runs on a target's first day, which is reserved for its first backups.
     pub fn proofs_due(&self, now: Timestamp) -> Vec<RestorePoint<'_>> {
         let all = self.tenancy.projects.keys().flat_map(|it| self.proof_candidates(*it, now));
         let (mut failed, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.failed_at.is_some());

@@ -17,7 +17,8 @@ use scp_model::{
 use super::{BackupHistory, RestorePoint};
 use crate::State;
 
-/// Listing attempts before giving up: a single failure may be a short outage.
+/// Number of attempts to list a repository's snapshots before the recovery gives up on it. A single failure
+/// may be a short outage.
 const LISTINGS_MAX: u32 = 2;
 
 /// An image, volume or database whose data is lost.
@@ -29,11 +30,11 @@ pub struct LostObject {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecoverySource {
-    /// The backup to restore from. For an image, the first of its owner's backups to search.
+    /// The backup to restore from. For an image, it is the backup of the image's owner at which the search for the image starts.
     Backup(ChosenBackup),
     /// The object had never been written.
     Empty(ResourceKey),
-    /// The choice has to wait for the listing of this repository.
+    /// No backup can be chosen until this repository's snapshots have been listed.
     Unlisted(RepositoryKey),
     Missing,
 }
@@ -45,7 +46,7 @@ pub struct ChosenBackup {
     pub at: Timestamp,
     /// The application whose files determine the point in time to restore to.
     pub app: Option<Subject>,
-    /// The object's newest restore point in any target, if it is later.
+    /// The time of the object's newest restore point in any target, if that is later than the chosen backup.
     pub later: Option<Timestamp>,
     /// The instant of a newer backup that is damaged, or has disappeared from the target.
     pub vanished: Option<Timestamp>,
@@ -112,7 +113,7 @@ impl<'a> Sources<'a> {
             vanished: None,
         };
         if matches!(subject, Subject::Image(_)) {
-            // An image never changes, so the time does not matter.
+            // An image never changes, so use its owner's newest backup, whatever restore time was requested.
             let point = self.best(self.keys.first()?.owner(), Some(Timestamp(u64::MAX)))?;
             return Some(chosen(&point, point.entry, None));
         }
@@ -133,15 +134,15 @@ impl<'a> Sources<'a> {
             let all = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
             all.filter(|at| *at > newest.at && limit.is_none_or(|to| *at <= to)).max()
         };
-        // One unusable backup moves all of an application's volumes and databases back to an earlier restore
-        // point.
+        // Look for unusable backups of all of the application's volumes and databases, because any one of
+        // them forces the entire application back to an earlier restore point.
         let vanished =
             self.state.stores_of(backup.app.unwrap_or(subject)).into_iter().filter_map(unusable).max();
         Some(ChosenBackup { later, vanished, ..backup })
     }
 
-    /// Returns a repository that has not been listed yet and could change the choice of backup. An
-    /// unreachable target counts only if it is known to be needed.
+    /// Returns a repository whose snapshots have not been listed yet, and could change the choice of backup.
+    /// An unreachable target counts only if it is known to be needed.
     fn unlisted(&self, chosen: Option<&RepositoryKey>) -> Option<&RepositoryKey> {
         let state = self.state;
         let first = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
@@ -209,8 +210,8 @@ impl State {
         failure.filter(|it| it.count >= LISTINGS_MAX)
     }
 
-    /// Whether a repository is still as the lost city left it: with that city's locks, and perhaps with files
-    /// that an intruder has deleted.
+    /// Whether a rebuilt city's repository is still as the lost city left it: with that city's restic locks,
+    /// and perhaps with files that an intruder has deleted.
     pub fn is_inherited(&self, key: &RepositoryKey) -> bool {
         let known = self.backups.lineage.ancestors.last().zip(self.backups.targets.get(&key.target));
         !self.is_listed(key)

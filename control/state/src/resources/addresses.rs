@@ -89,7 +89,8 @@ pub(super) fn of_port(
     families(state, asked.network).iter().map(of_family).collect()
 }
 
-/// The listed addresses, and one more for each subnet to allocate from: one that the port has, or a free one.
+/// The addresses of a port with `has_exact_addresses`: those in its spec, plus one from each subnet in
+/// `allocate_from`. An address that the port already has in that subnet is preferred to a free one.
 fn exact(
     state: &State,
     asked: &Port,
@@ -143,8 +144,8 @@ fn next_address(state: &State, subnet: &Subnet, taken: &BTreeSet<IpAddr>) -> Res
     let mut addresses = places.clone().flatten().filter_map(|place| range.nth(place));
     addresses.find(|at| !given.contains_key(&(network, *at)) && !taken.contains(at)).ok_or_else(|| {
         let size: u128 = places.map(|places| places.end() - places.start() + 1).sum();
-        // Keep the limit one too high, as released versions compute it, because the audit chain hashes this
-        // number.
+        // For a subnet without pools, the reported limit is one too high. Released versions compute it that
+        // way, and the audit chain hashes the rejection, so it must not change.
         let limit = u64::try_from(size + u128::from(whole.is_some())).unwrap_or(u64::MAX);
         Rejection::LimitReached { what: format!("addresses of {range}"), limit }
     })

@@ -5,7 +5,7 @@ use scp_model::{Rejection, alert::Alert, control_character};
 use super::{Draft, invalid};
 use crate::limits::{ALERT_ADDRESS_BYTES_MAX, MESSAGE_BYTES_MAX, TOLD_MAX};
 
-/// Validates an alert. Its address cannot change, so that the record of sent warnings stays true.
+/// Validates an alert. Its address cannot change, because the alert records which warnings were already sent to that address.
 pub(super) fn alert(draft: &Draft<'_>, asked: Alert) -> Result<Alert, Rejection> {
     let is_sendable = asked.address.starts_with("mailto:") || asked.address.starts_with("http");
     if !is_sendable {

@@ -103,7 +103,8 @@ pub(super) fn restored(
             None => invalid(word, "that the application used is deleted: push the package again"),
         });
     }
-    // The deletion cancelled a rollout that now starts again, so check that its runtime still exists.
+    // Deleting the application cancelled a rollout, which the restore starts again. Check that the runtime
+    // for that rollout still exists.
     program(state, &app.template.program)?;
     persistence(state, key.id, &app.template)?;
     app.site = site::restored(state, key, project, app.site);

@@ -100,7 +100,8 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
     }
 }
 
-/// Whether a service has a command, and none of the settings that need an image.
+/// Whether a service is a worker: it is not the web service, has a command, and uses none of the settings
+/// that need its own image.
 fn is_worker(name: &Name, it: &Service) -> bool {
     let Service { command, depends_on, restart, stop_grace_s, memory_mib, .. } = it.clone();
     name.as_str() != WEB

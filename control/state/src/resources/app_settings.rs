@@ -10,7 +10,7 @@ use super::{
 };
 use crate::State;
 
-/// Size limit of the settings, including a certificate, its key and the root of an ACME directory.
+/// Size limit of the settings, including a certificate, its key and the root CA certificate of an ACME server.
 const BYTES_MAX: usize = 160 << 10;
 
 pub(super) fn settings(

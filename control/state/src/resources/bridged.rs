@@ -65,7 +65,7 @@ fn networks(state: &State) -> impl Iterator<Item = &Resource> {
     users.filter(|user| user.spec.kind() == Kind::Network)
 }
 
-/// Every granted pool, with its subnet.
+/// The address pools that administrators have granted to bridged networks, each with its subnet.
 pub(super) fn pools(state: &State) -> Vec<(ResourceId, AddressPool)> {
     let subnets = networks(state).flat_map(|network| state.subnets_by_id(network.id));
     subnets.flat_map(|(id, subnet)| subnet.options.pools.iter().map(move |pool| (id, *pool))).collect()

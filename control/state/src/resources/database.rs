@@ -110,8 +110,8 @@ fn has_room_to_grow(
     })
 }
 
-/// Checks a change of the encryption. Any change not allowed here would alter the platform's password, or
-/// lose the key of the backups.
+/// Checks a change of a database's encryption setting. The refused changes would alter the password with
+/// which the platform logs in to the database, or lose the key of its backups.
 fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) -> Result<(), Rejection> {
     match (before.map(|before| before.encryption), asked) {
         (None, Encryption::Off) | (Some(Encryption::Converted), Encryption::Wrapped(_)) => Ok(()),
@@ -137,7 +137,8 @@ fn settings_fit(asked: &Database) -> Result<(), Rejection> {
 /// Maximum number of source ranges of one database.
 const RANGES_MAX: usize = 100;
 
-/// Completes a database's external access. An assigned address stays, even if the allowed sources change.
+/// Validates a database's external access, and allocates its floating IP. An assigned address stays, even if
+/// the allowed sources change.
 fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<Outside, Rejection> {
     if asked.from.len() > RANGES_MAX {
         return Err(Rejection::LimitReached { what: "ranges".into(), limit: RANGES_MAX as u64 });
@@ -180,7 +181,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
     }
 }
 
-/// The resources that count towards a project's quota. Storage counts only once.
+/// The resources that count towards a project's quota: vCPUs and memory for each member, but storage only once.
 pub(crate) fn takes(database: &Database) -> Resources {
     let (members, each) = (u64::from(database.members), database.resources);
     Resources {

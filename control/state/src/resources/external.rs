@@ -116,7 +116,7 @@ pub(super) fn free_address(
 ) -> Result<Ipv4Addr, Rejection> {
     let network = state.spec_of::<ExternalNetwork>(external).expect("what it uses was found");
     let range = network.range;
-    // In the smallest ranges, every address is a host address.
+    // The network and broadcast addresses are unusable, except in a /31 or /32, where every address is a host address.
     let is_edge = |at: IpAddr| range.prefix() < 31 && (at == range.first() || at == range.last());
     let of_server = |at: IpAddr| {
         state

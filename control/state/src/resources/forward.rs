@@ -65,7 +65,7 @@ fn networks(state: &State, floating: &FloatingIp) -> BTreeSet<ResourceId> {
 }
 
 /// Finds a floating IP that forwards to several of a router's networks, and would break if only the networks
-/// in `left` stayed joined.
+/// in `left` stayed connected to the router.
 pub(super) fn parted<'a>(
     state: &'a State,
     before: &BTreeSet<ResourceId>,
@@ -108,8 +108,8 @@ impl State {
         })
     }
 
-    /// The node through which external clients reach a database, a VIP port, or networks with forwarded
-    /// ports. Any node that can run VMs could serve them.
+    /// The node through which external clients reach `to`: a database, a load balancer's VIP port, or
+    /// networks with port forwards. Any node that can run VMs could take this role.
     pub fn entrance(&self, to: ResourceId) -> Option<NodeId> {
         let draw = |node: NodeId| node.0 ^ (to.0.as_u128() as u64);
         let up = self.nodes.values().filter(|node| node.is_up());

@@ -43,7 +43,7 @@ pub struct ResourceIndex {
     pub volumes_from: OrdSet<(ImageId, ResourceId)>,
     /// Host names that projects have taken, each with a route's path and the resource that has it. A certificate has no path.
     pub hosts: OrdSet<(String, Option<String>, ResourceKey)>,
-    /// Labels below the city's domain.
+    /// The subdomains of the city's domain that are in use, each with its resource.
     pub subdomains: OrdMap<String, ResourceKey>,
     /// Quota used by each project's volumes and databases; no entry means none.
     pub takes: OrdMap<ProjectId, Resources>,
@@ -169,7 +169,7 @@ impl ResourceIndex {
         self.release(resource);
     }
 
-    /// Frees the numbers, addresses and names that only this kind of resource holds.
+    /// Removes the index entries that are specific to the resource's kind: its numbers, addresses and names.
     fn release(&mut self, resource: &Resource) {
         let key = resource.key();
         match &resource.spec {

@@ -56,7 +56,7 @@ pub(super) fn check_pairs(state: &State, draft: &Draft<'_>, port: &Port) -> Resu
         .map_or(Ok(()), |why| Err(invalid("address_pairs", why)))
 }
 
-/// Why a port of the network, which may be new, cannot have the pair.
+/// Why a port in `network` cannot have this allowed address pair; `None` if it can. The port need not exist yet.
 pub(super) fn pair_refusal(
     state: &State,
     port: Option<ResourceId>,
@@ -78,8 +78,8 @@ pub(super) fn pair_refusal(
         let kind = owner.spec.kind().word();
         return Some(format!("the platform has {} for {kind} {}", pair.range.first(), owner.name));
     }
-    // A MAC or an IPv6 address is delivered by a static table, so only one port may have it. An IPv4 address
-    // may be shared, because ARP finds its current holder.
+    // Traffic for a MAC or IPv6 address is delivered by a static table, so only one port may have such an
+    // address. An IPv4 address may be shared, because ARP finds its current holder.
     let is_local =
         address.is_some_and(|at| at.is_ipv6() && state.subnets_of(network).any(|it| it.range.contains(at)));
     let collides = |other: &AddressPair| {

@@ -1,4 +1,4 @@
-//! Validates iSCSI exports. An export holds its volume as a VM does.
+//! Validates iSCSI exports. An export has exclusive use of its volume, as a VM does.
 
 use scp_model::{
     Kind, Rejection, ResourceId, ResourceKey, Subject,
@@ -75,8 +75,8 @@ impl State {
             && !self.is_closed_by_restore(volume)
     }
 
-    /// Whether clients must be kept from a volume because of a restore: its data is incomplete, or a failure
-    /// of the restore would delete it with their writes.
+    /// Whether clients must not use a volume because of a restore: either its data is incomplete, or the
+    /// restore can still fail, which would delete the volume together with the clients' writes.
     pub fn is_closed_by_restore(&self, id: ResourceId) -> bool {
         self.fill_of(id).is_some()
             || self.is_reverting(id)

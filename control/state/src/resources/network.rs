@@ -18,7 +18,8 @@ use crate::State;
 /// Maximum number of networks that one router joins.
 const NETWORKS_MAX: usize = 32;
 
-/// The next free number: the one after the highest or, if there is none, the first gap.
+/// Chooses the number of a new network or router: one above the highest in use or, once the maximum is
+/// reached, the lowest unused number.
 fn next_number(state: &State) -> Result<NetNumber, Rejection> {
     let given = &state.derived.resources.numbers;
     let last = given.get_max().map_or(0, |(number, _)| number.0);
@@ -110,7 +111,7 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
 }
 
 impl State {
-    /// A network, and those that its router joins to it.
+    /// Returns this network and all other networks that are attached to its router.
     pub fn joined_networks(&self, network: ResourceId) -> BTreeSet<ResourceId> {
         self.router_of(network).map_or_else(|| [network].into(), |(_, router)| router.networks.clone())
     }
@@ -151,7 +152,8 @@ impl State {
         router
     }
 
-    /// The router without its interface in the subnet, and without the network if that was the last one there.
+    /// Returns the router without its interface in the subnet. If that was its last interface in the subnet's
+    /// network, the network is detached too.
     pub fn without_interface(&self, router: &Router, subnet: ResourceId) -> Router {
         let mut router = self.with_listed_interfaces(router, subnet);
         router.options.interfaces.remove(&subnet);
@@ -163,7 +165,7 @@ impl State {
         router
     }
 
-    /// The same router, with each connected subnet of one subnet's network listed as an interface.
+    /// Returns the router with an explicit interface entry for each connected subnet in the same network as `subnet`.
     fn with_listed_interfaces(&self, router: &Router, subnet: ResourceId) -> Router {
         let network = self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network);
         let mut listed = router.clone();

@@ -49,12 +49,14 @@ impl State {
         })
     }
 
-    /// The conflict of a subnet's range, if any. A subnet of a bridged network is part of the outside.
+    /// The server or external network that a subnet's range overlaps, if any. A subnet of a bridged network
+    /// is exempt, because it is itself part of an external network.
     pub fn subnet_conflict(&self, subnet: &Subnet) -> Option<RangeConflict> {
         self.range_conflict(subnet.range).filter(|_| self.bridged_to(subnet.network).is_none())
     }
 
-    /// A node's networks without its routers and tenants: the part that follows from servers and external networks.
+    /// The part of a node's network configuration that derives from the city's servers and external networks.
+    /// Routers and tenant networks are left out.
     pub fn surroundings_of(&self, me: NodeId) -> NodeNetwork {
         let listeners =
             || self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
@@ -74,7 +76,7 @@ impl State {
             uplinks: self.each::<ExternalNetwork>().map(|(_, spec)| uplink(spec)).collect(),
             floating: self.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
             server_addresses: listeners().map(|it| it.ip()).chain(interfaces).collect(),
-            // The replication gateway listens on the mesh's port number, by TCP.
+            // These ports also cover the replication gateway, whose TCP port has the same number as the mesh's UDP port.
             platform_ports: listeners().map(|it| it.port()).collect(),
             ..NodeNetwork::default()
         }

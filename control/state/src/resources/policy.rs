@@ -49,7 +49,7 @@ impl State {
         (!port.groups.is_empty() && !rules.is_superset(&everything())).then_some(Policy { rules })
     }
 
-    /// The members of each group that these rules refer to.
+    /// The member addresses of each security group that these rules refer to.
     pub fn members_for<'a>(
         &self,
         rules: impl IntoIterator<Item = &'a Rule>,
@@ -67,7 +67,8 @@ impl State {
         group.into_iter().flat_map(|group| group.rules.iter().copied()).chain(members).chain(further)
     }
 
-    /// Addresses of all ports that have a security group, with the single addresses of their pairs.
+    /// The addresses of all ports in this security group. A port's allowed address pairs count too, if they
+    /// name a single address rather than a range.
     pub fn members_of(&self, group: ResourceId) -> BTreeSet<IpAddr> {
         let users = self.users_of(ResourceKey { kind: Kind::SecurityGroup, id: group });
         let ports = users.filter_map(|user| Port::of(&user.spec));

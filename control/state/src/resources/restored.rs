@@ -94,7 +94,8 @@ pub(crate) fn from_backup(
     entry(state, key, project, part(state, project, spec.clone()).unwrap_or(spec))
 }
 
-/// Gives a new resource the free addresses that [`from_backup`] has chosen, and that a request cannot choose.
+/// Copies the database addresses or the subdomain that [`from_backup`] has chosen into the newly created
+/// spec, because a create request cannot specify them.
 pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
     let subdomain = chosen.site().and_then(|it| it.subdomain.clone());
     match (created, chosen) {
@@ -109,7 +110,8 @@ pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
     }
 }
 
-/// Prepares a restored VM's resource, dropping references to missing objects; `None` if it cannot be recreated.
+/// Prepares a resource that belongs to a restored VM, such as a port, by dropping its references to missing
+/// objects. Returns `None` if it cannot be recreated.
 pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec> {
     let has = |kind, id| has(state, project, kind, id);
     match spec {
@@ -129,7 +131,7 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
             if port.options.has_exact_addresses {
                 return Some(Spec::Port(exact_addresses(state, port)));
             }
-            // If the network is full, creating the port fails and says so.
+            // A full network needs no handling here, because creating the port then fails with that error.
             let addresses = one_of_each_family(state, port.network, &port.addresses).unwrap_or_default();
             Some(Spec::Port(Port { addresses, ..port }))
         }
@@ -145,7 +147,7 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
     }
 }
 
-/// The former addresses of a port that are still free, and another one from its subnet for each that is not.
+/// Gives a restored port its former addresses. An address that is taken is replaced by a free one from the same subnet.
 fn exact_addresses(state: &State, mut port: Port) -> Port {
     let network = port.network;
     for address in std::mem::take(&mut port.addresses) {

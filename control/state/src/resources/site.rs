@@ -1,4 +1,5 @@
-//! Host names, certificates and load balancers. A host name belongs to the first project that uses it, for as long as it does.
+//! Host names, certificates and load balancers. A host name belongs to the first project that uses it, until
+//! that project stops using it.
 
 use scp_model::{
     Kind, Level, Name, ProjectId, Rejection, ResourceKey, Subject, message,
@@ -149,7 +150,8 @@ pub(super) fn certificate(
 ) -> Result<Certificate, Rejection> {
     match draft.own::<Certificate>() {
         Some(before) if before.host == asked.host => {}
-        // Only the console's certificate is not named after its host.
+        // A project's certificate is named after its host, so the host cannot change. The console's
+        // certificate, which has no project, is exempt.
         Some(_) if draft.project.is_some() => return Err(invalid("host", "cannot change")),
         Some(_) | None => host_is_free(state, draft.project, &asked.host)?,
     }
@@ -230,7 +232,7 @@ pub(super) fn load_balancer(
     Ok(balancer)
 }
 
-/// Without a VIP port, the load balancer gets its address in the same way as a share.
+/// Assigns a private load balancer its address: that of its VIP port if it has one, or else a free address in its network.
 fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rejection> {
     if let Some(port) = front.vip_port {
         return vip::front(state, port, front);

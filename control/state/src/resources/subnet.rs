@@ -47,8 +47,8 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
         None => {
             check_range(state, &asked)?;
             let hosts = AddressPool::hosts_of(asked.range).expect("a subnet has addresses for hosts");
-            // Without a gateway, the platform takes the last address, because such users often give the first
-            // one to a VM.
+            // The platform needs an address even in a subnet without a gateway. There it takes the last one,
+            // because users of such subnets often give the first one to a VM.
             let usual = if asked.options.has_no_gateway { hosts.last } else { hosts.first };
             host_in(asked.range, asked.gateway.or(bridged::gateway(state, &asked)).unwrap_or(usual))
                 .map(Some)?

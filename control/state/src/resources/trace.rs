@@ -49,8 +49,8 @@ pub enum Trace {
     Unfiltered { port: ResourceId, node: Option<NodeId> },
     /// A static route leads the packet to the next hop, whose own rules decide.
     Routed(StaticRoute),
-    /// The packet leaves through a bridged port, unless the rule in `blocker` keeps it from the server that
-    /// it is addressed to.
+    /// The packet leaves through a bridged port. If it is addressed to a server and a rule blocks it,
+    /// `blocker` is that rule.
     Bridged { port: ResourceId, blocker: Option<Step>, node: Option<NodeId> },
     /// There is no route.
     NoWay(NoWay),
@@ -111,7 +111,8 @@ impl State {
         self.spec_of::<FloatingIp>(*self.derived.resources.floating_of.get(&port)?)?.address
     }
 
-    /// The port by which a VM reaches the outside, and its router. A port with a floating IP needs no router with a way out.
+    /// The port by which a VM reaches external networks, and its router. Either the router has external
+    /// access, or the port has a floating IP.
     fn way_out(&self, vm: VmId) -> Option<(&Resource, ResourceId)> {
         self.ports_of(vm).find_map(|(port, spec)| {
             let is_open = self.router_of(spec.network).is_some_and(|(_, router)| router.has_way_out);
@@ -126,8 +127,8 @@ impl State {
         ports.find_map(|(resource, port)| Some((resource, port, *port.addresses.first()?)))
     }
 
-    /// Traces a packet through the VM's bridged port; `None` if it takes no such port. A packet for another
-    /// subnet does take one if the VM has no other way out.
+    /// Traces a packet through the VM's bridged port; `None` if the packet uses no such port. A packet for a
+    /// remote subnet uses the bridged port only if no other port has external access.
     fn trace_bridged(&self, from: VmId, to: IpAddr, payload: Payload) -> Option<Trace> {
         let local = self.ports_of(from).find(|(_, port)| self.subnet_with(port.network, to).is_some());
         let is_routed = to.is_ipv4() && to != METADATA && self.way_out(from).is_none();
@@ -195,7 +196,7 @@ impl State {
         Trace::Perimeter { router, step, node }
     }
 
-    /// Whether an instance's own TCP connection to an address would leave its server.
+    /// Whether routing and firewall rules let an application instance open a TCP connection to this address outside its networks.
     pub fn lets_out(&self, instance: InstanceKey, to: Ipv4Addr, tcp_port: u16) -> bool {
         let (address, payload) = (IpAddr::V4(to), Payload::Tcp(tcp_port));
         let verdict = || {
@@ -216,7 +217,7 @@ impl State {
         !matches!(to.octets()[0], 0 | 127 | 224..) && verdict() == Some(true)
     }
 
-    /// The most specific static route for an address, of the network's router.
+    /// Looks up an address in the static routes of the network's router, by longest prefix match.
     fn route_to(&self, network: ResourceId, to: IpAddr) -> Option<StaticRoute> {
         let routes = self.router_of(network)?.1.options.routes.iter();
         routes.filter(|route| route.to.contains(to)).max_by_key(|route| route.to.prefix()).copied()
@@ -227,7 +228,7 @@ impl State {
         port.options.is_disabled || self.spec_of::<Network>(port.network).is_some_and(|it| it.is_disabled)
     }
 
-    /// Why nothing passes between a port and an address, whatever the rules allow.
+    /// The reason, other than a firewall rule, why no traffic passes between a port and an address.
     fn cut_off(&self, id: ResourceId, port: &Port, other: IpAddr) -> Option<NoWay> {
         if self.is_port_disabled(port) {
             return Some(NoWay::Disabled(id));
@@ -319,7 +320,7 @@ impl State {
         }
     }
 
-    /// The port of a VM to which a floating IP leads such a packet.
+    /// The VM's port that receives this packet when it is sent to one of the VM's floating IPs.
     fn public_port(&self, vm: VmId, payload: Payload) -> Option<(&Resource, &Port)> {
         self.ports_of(vm).find(|(port, _)| {
             let mut forwards = self.forwarded_by(port.id).map(|(_, it)| (it.protocol, it.to_number));

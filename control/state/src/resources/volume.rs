@@ -89,8 +89,8 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     Ok(volume)
 }
 
-/// Checks that giving the volume another image loses no snapshot. Replicas with snapshots are kept, so they
-/// must be able to take the new image's data.
+/// Checks that giving the volume another image loses no snapshot. Replicas that hold snapshots are
+/// overwritten instead of replaced, so they must be writable and allowed to store the new image's data.
 fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let Some((image, project)) = state.dependent_image(draft.id).zip(draft.project) else { return Ok(()) };
     let (status, parts) = (&state.storage.volumes[&draft.id], state.volume_parts(project, draft.id, asked));
@@ -138,7 +138,8 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     if asked.size_mib < SHARE_MIB_MIN {
         return Err(invalid("size_mib", format!("a share has at least {SHARE_MIB_MIN} MiB")));
     }
-    // No instance can have mounted a share that is lost.
+    // Reverting a share requires its applications to be stopped, unless the share is lost, in which case no
+    // instance can have it mounted.
     let is_lost = state.storage.volumes.get(&draft.id).is_some_and(|status| status.is_lost());
     if before.is_some_and(|before| asked.is_reverted_from(before) && !is_lost) {
         has_no_running_app(state, draft.id)?;
@@ -203,8 +204,8 @@ pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), 
     Err(Rejection::InUse { subject, by: format!("vm {name}, which runs: scpctl vm stop {name} --wait") })
 }
 
-/// Checks that the volume's data is allowed on its VM's node, where the VM stays, and on any node that has
-/// yet to remove something of the VM.
+/// Checks that the residency rules allow the volume's data on its VM's node, because the VM is not moved. The
+/// same applies to nodes that have yet to remove an earlier placement of the VM.
 fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let vm = asked.vm.and_then(|vm| state.compute.vms.get(&vm));
     let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.projects.is_empty()) else {

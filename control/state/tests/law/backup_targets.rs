@@ -49,7 +49,7 @@ fn report(world: &mut World, key: &RepositoryKey, report: RepositoryReport) {
     assert_eq!(world.apply(command, actor), (Ok(()), Vec::new()));
 }
 
-/// Runs all due backup work, and returns the kinds saved. Each database backup is a chain of one hour.
+/// Runs all due backup work, and returns the kinds of item that were saved. Each database backup covers one hour.
 fn work(world: &mut World) -> Vec<SavedKind> {
     let mut saved = Vec::new();
     for key in world.state.repositories_of(&nas()) {
@@ -171,7 +171,7 @@ fn a_recovery_waits_for_the_listing_and_returns_a_database_to_the_instant_of_its
     (shipped.snapshot.0, shipped.backup.at) = ([0xee; 32], files_at.plus_ms(HOUR_MS));
     must(&mut world, &format!("create volume blank\n wait ms={DAY_MS}"));
 
-    // A target that excludes a project receives a state from which the servers are already removed.
+    // Recover from a state without the old servers, as it is saved to a backup target that excludes a project.
     let node = world.state.find_node("a").expect("the city has this node").id;
     let mut state = world.state.without_projects(&[], node).expect("it is consistent");
     let access = state.backups.targets[&nas()].access.clone();
@@ -226,7 +226,8 @@ fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
     let (key, entry) = (saved.repository.clone(), saved.entry.clone());
     report(&mut world, &key, RepositoryReport::Gone(vec![entry.snapshot]));
     must(&mut world, "target-undelete");
-    // This listing started before the undelete was requested.
+    // Report an index task that started before the undelete was requested. It must not count as the
+    // maintenance that the undelete needs.
     report(&mut world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
     assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.may_expire(&key));
     report(&mut world, &key, RepositoryReport::Revived);

@@ -143,7 +143,8 @@ fn any_project_can_be_left_out_of_the_state_for_a_vault() {
                     .filter(|it| kept(it))
                     .all(|it| restored.tenancy.projects.contains_key(it))
             );
-            // Only an image that another project's disk started from still names its owner.
+            // The excluded project's id must not appear in the state, except as the owner of an image from
+            // which another project's disk was created.
             let has_image = sent.compute.images.values().any(|it| it.project == *project && it.is_deleted);
             assert!(has_image || !format!("{sent:?}").contains(&format!("{project:?}")), "{path:?}");
             left_out += 1;
@@ -196,7 +197,7 @@ fn a_late_rebuild_keeps_all_settings_and_undoes_running_operations() {
     let mut world = crate::support::World::new();
     ok(&mut world, SHOP);
     let mut settled = world.state.resources.clone();
-    // The port of an instance ends with the instance.
+    // Leave out the application instance's port, which is deleted together with the instance.
     settled.remove(&world.state.resources_of(Kind::Port).next().expect("the instance has a port").key());
     ok(&mut world, "operation import start\n create database half step-of=import");
     let now = world.state.time.plus_ms(40 * 86_400_000);

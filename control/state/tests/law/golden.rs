@@ -6,7 +6,8 @@ use crate::support::{
     coverage::{COMMANDS, REJECTIONS, Seen},
 };
 
-/// Rejections that `apply` never returns. The scheduler enforces the brake by proposing nothing.
+/// Rejections that `apply` never returns, so no script can cover them. When the failover brake is engaged,
+/// the scheduler just proposes nothing.
 const OTHERS: &[&str] = &["BrakeEngaged"];
 
 #[test]

@@ -69,7 +69,7 @@ fn line() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Generates lines that could make a VM run twice: it leaves a node that is up, or that returns.
+/// Generates script lines that risk running a VM twice, by moving it off a node that is still up or that comes back.
 fn temptation() -> impl Strategy<Value = String> {
     let down = "observers=a:2500,b:2500,c:2500";
     prop_oneof![

@@ -214,7 +214,8 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
     std::iter::once((project, own.or(of_vm).copied())).chain(image).collect()
 }
 
-/// The items stored where rules forbid them. Rules and contents come from `data`; country, law and time from `facts`.
+/// The items stored where residency rules forbid them. The rules and the items' contents come from the state
+/// `data`; the countries, the legal basis and the time come from the state `facts`.
 fn forbidden(
     data: &State,
     facts: &State,
@@ -265,7 +266,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
     }
     let excused = forbidden(before, after, &known, in_force);
     let now = forbidden(after, after, &there, in_force);
-    // The old replicas and backups of a reverted volume still hold its former contents.
+    // Exempt the old replicas and backups of a reverted volume, because they hold its former contents and not the new ones.
     let is_left = |(node, thing): &StoredItem| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
         let image = |state: &State, id| state.spec_of::<Volume>(id).map(|volume| volume.image);
@@ -298,7 +299,8 @@ static FOUNDED: LazyLock<World> = LazyLock::new(|| {
 fn play(lines: &[String], is_blind: bool) -> Option<String> {
     let mut world = FOUNDED.clone();
     for line in lines.iter().flat_map(|line| line.lines()) {
-        // Scripts derive ids from names, so skip a creation that would inherit a deleted object's remains.
+        // Skip creating an object while a deleted one of the same name is still being removed, because
+        // scripts derive ids from names and both would have the same id.
         let is_leaving = |id: &str| world.state.evictions.values().any(|it| it.unit.subject().id() == id);
         if line.trim().starts_with("create ") && is_leaving(&created_id(&mut World::new(), line)) {
             continue;

@@ -1,4 +1,4 @@
-//! Tests which root a service gets, and when its update counts as failed.
+//! Tests which root file system a service gets, and when its update counts as failed.
 
 use scp_model::{ImageId, database::Database};
 use scp_state::roots::UpdateObstacle;

@@ -49,7 +49,7 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         let device = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
         let counters = Path::new("/sys/fs/ext4").join(device.file_name()?);
-        // ext4 counts a failed write of file data as a warning.
+        // Check ext4's warning counter too, because it counts a failed write of file data as a warning and not as an error.
         let is_raised = |name| fs::read_to_string(counters.join(name)).is_ok_and(|count| count.trim() != "0");
         Some(is_raised("errors_count") || is_raised("warning_count"))
     };

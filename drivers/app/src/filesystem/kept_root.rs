@@ -39,7 +39,7 @@ use crate::{
 pub(crate) const ROOTS: &str = "roots";
 pub(crate) const UPPER: &str = "upper";
 pub(crate) const CURRENT: &str = "current";
-/// Directory in which a task finds the data written to the other images, by image id.
+/// Directory in which a task finds what the application wrote to the root directories of its earlier images, by image id.
 pub(crate) const EARLIER_DIR: &str = "/.earlier-images";
 /// The files that the platform writes at each start.
 pub(crate) const PLATFORM_FILES: [&str; 7] = [
@@ -60,7 +60,7 @@ pub(crate) fn name(order: &EnsureInstance, image: Option<&ImageConfig>) -> Optio
     Some(prefix(order) + &id)
 }
 
-/// Services with the same image have separate roots.
+/// Prefix for the name of a service's persistent root directory, so that services with the same image get separate ones.
 pub(crate) fn prefix(order: &EnsureInstance) -> String {
     order.service.as_ref().map(|service| format!("{service}@")).unwrap_or_default()
 }
@@ -80,7 +80,8 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
     let roots = Tree::without_links(&through(&lock), None)?;
     let (kept, own) = (paths.disk().join(format!("kept-{name}")), paths.disk().join("own"));
     fs::create_dir(&kept)?;
-    // The bind can fail, because an instance that is stopping may already have unmounted its root.
+    // Try to bind another instance's mount of this overlay. That can fail, because an instance that is
+    // stopping may already have unmounted it.
     if !mounts_of_others(spec, name, &lock)?.iter().any(|other| mount_bind(through(other), &kept).is_ok()) {
         let [upper, work] = layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
@@ -126,8 +127,8 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
 
 /// Opens the upper and the work directory of a root's overlay.
 fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
-    // An import restores neither file owners nor whiteouts, so treat an imported root as if it belonged to
-    // another image.
+    // An import restores neither file owners nor overlay whiteouts, so an imported root directory cannot be
+    // reused. Rename it, as if it belonged to another image.
     if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|it| it.uid() != 0) {
         let unused = (1..).map(|number| format!("{name}-imported-{number}")).find(|it| !roots.has(it));
         let unused = unused.expect("there are more numbers than directories");

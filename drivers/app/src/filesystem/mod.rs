@@ -60,15 +60,16 @@ pub(crate) struct Filesystem {
     pub(crate) platform: Tree,
     pub(crate) binds: Vec<Bind>,
     pub(crate) image: Option<ImageConfig>,
-    /// The variables of a root that was added from an image, as `NAME=VALUE`.
+    /// The environment variables, as `NAME=VALUE`, of a root file system that was created from a container image.
     pub(crate) root_env: Vec<String>,
-    /// The user of an image that is [honoured](scp_model::app::Program::honours_image).
+    /// The user that the container image specifies, if the application
+    /// [runs as its image is configured](scp_model::app::Program::honours_image).
     pub(crate) account: Option<Account>,
     /// The unpacked package on the node.
     pub(crate) package: PathBuf,
     /// The package's path in the sandbox, or an image's working directory.
     pub(crate) code_dir: String,
-    /// The tree that contains the programs: the root directory, or the node's.
+    /// The tree that contains the runtime's executables: the sandbox's root directory, or the node's own.
     pub(crate) programs: Tree,
 }
 
@@ -94,7 +95,8 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     Ok(Sources { code, added_root })
 }
 
-/// In a bundle, a service uses its image, and the instance's supervisor uses the package.
+/// Selects the files to run from an unpacked archive. In a bundle (a package with its services' images), a
+/// service gets its image, and the instance's supervisor gets the package.
 fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Option<ImageConfig>)> {
     if let Some(service) = spec.order.own_service()
         && let Some((dir, image)) = image_of(&code, service)?
@@ -216,7 +218,8 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
     let (hosts, own) = (hosts(spec), dns::address(&spec.order, image));
     let mut resolver = own.map(|address| format!("nameserver {address}\n")).unwrap_or_default();
     if let Some(card) = &spec.order.card {
-        // musl queries all servers at once, and takes the first answer.
+        // If the sandbox has its own DNS server, list no other: musl queries all servers concurrently, and
+        // takes the first answer.
         let servers = card.addresses.iter().filter(|_| own.is_none());
         resolver.extend(servers.map(|it| format!("nameserver {}\n", it.gateway)));
         resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
@@ -293,8 +296,8 @@ impl Filesystem {
             return Ok(());
         }
         let dir = self.own.dir(self.directory(spec, path)?)?;
-        // Do not change the owner for root: root can write there anyway, and the current owner may be the
-        // user that root switches to.
+        // Keep the directory's owner if the process runs as the root user: it can write there anyway, and may
+        // later switch to the user that owns the directory.
         if self.user().uid != 0 {
             self.own.give(&dir);
         }
@@ -311,10 +314,11 @@ impl Filesystem {
                 .context(format_args!("cannot mount a share at {}", it.path))?;
             let share =
                 spec.share_dir(it.share).context(format_args!("cannot mount a share at {}", it.path))?;
-            // Open the seed directory now, because a share mounted over it would hide its files.
+            // Open the directory with the share's initial contents now, because mounting the share over it hides its files.
             let seed = self.root.dir(&path)?;
             let keeps_owners = self.account.is_some() && spec.order.local_share() == Some(it.share);
-            // Root needs no change of owner, and may have given files to user 1000 on purpose.
+            // Transfer the share's files to the image's user, unless that is the root user, who can write
+            // them anyway and may have given files to user 1000 on purpose.
             let has_heir = keeps_owners && ![0, USER].contains(&uid);
             let job = MountShare {
                 keeps_owners,

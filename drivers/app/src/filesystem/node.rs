@@ -29,7 +29,8 @@ const NODE_ETC: [&str; 14] = [
     "php/*/mods-available",
 ];
 
-/// Prepares an empty root for the node's packages.
+/// Prepares an empty root directory so that a sandbox can use the node's installed packages. Returns the bind
+/// mounts that it needs.
 pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     root.make_dirs("usr")?;
     for name in ["bin", "sbin", "lib", "lib64"] {
@@ -37,7 +38,8 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     }
     root.link("etc/os-release", "/usr/lib/os-release")?;
     root.link("etc/localtime", "/usr/share/zoneinfo/Etc/UTC")?;
-    // runc, in a user namespace, cannot bind a directory without the mounts below it, such as a partition for /usr/local.
+    // Make a bind mount of /usr without its submounts, such as a partition for /usr/local. runc cannot leave
+    // those out, because it runs in a user namespace.
     let usr = paths.disk().join("usr");
     fs::create_dir(&usr)?;
     mount_bind("/usr", &usr)?;

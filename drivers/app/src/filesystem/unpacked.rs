@@ -28,11 +28,11 @@ use crate::{
     tree::{Tree, remove_any},
 };
 
-/// Marker file next to a root's tree. It shows that the tree survives a restart of the node, so that
-/// databases start without unpacking it again.
+/// Marker file that shows that an unpacked root file system was synced to disk. Databases can then start
+/// after a reboot without unpacking it again.
 const SYNCED: &str = "synced";
-/// In a bundle, this directory has an image layout for each image. In the unpacked bundle, it lies beside the
-/// tree and has an unpacked copy of each.
+/// Directory for the services' images in a bundle (a package with images). In the archive it holds an OCI
+/// layout of each image. After unpacking, it is next to `tree` and holds each image's files.
 const IMAGES: &str = ".scp-images";
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
@@ -104,7 +104,7 @@ pub(crate) async fn unpack_bundle(
     unpacked(config, first_id, Content::Bundle, digest, archive).await.map(drop)
 }
 
-/// The tree of a root that is unpacked and synced.
+/// The path of a root file system, if it is unpacked and synced to disk.
 pub(crate) fn find_root(config: &Config, digest: Digest) -> Option<PathBuf> {
     let dir = config.data.join("unpacked").join(Content::Root.name(digest, 0));
     dir.join(SYNCED).exists().then(|| dir.join("tree"))
@@ -191,7 +191,7 @@ pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(P
     Ok(Some((dir, config.overridden_by(service.clone()))))
 }
 
-/// Unpacks the images in `dir/layout` concurrently. The other files become the tree.
+/// Unpacks the images in `dir/layout` concurrently. The remaining files are the package, and become `dir/tree`.
 async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<()> {
     let (layout, mut images) = (dir.join("layout"), Vec::new());
     // Do not follow symlinks, because a tenant can upload the bundle.

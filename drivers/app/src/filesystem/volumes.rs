@@ -116,7 +116,8 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
         let seed = seeds.min_by_key(|dir| is_empty(dir));
         let writers: BTreeSet<(u32, u32)> =
             usages.iter().filter(|it| it.source.starts_with(source)).filter_map(|it| it.writer).collect();
-        // Do not change owners for root, which may have given files to user 1000 on purpose.
+        // If only one user writes to the volume, transfer its files to that user. The root user is exempt,
+        // because it may have given files to user 1000 on purpose.
         let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
         let job = MountShare {
             share: paths.local_share(),

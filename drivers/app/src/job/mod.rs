@@ -41,7 +41,8 @@ pub(crate) enum Job {
     /// Packs a directory into a zstd-compressed tar archive.
     Pack(Transfer),
     MountShare(MountShare),
-    /// Seeds a share without mounting it. A regular file is left unchanged.
+    /// Fills a share's directory with its initial files, without mounting it. If the path is a regular file,
+    /// it is left unchanged.
     SeedShare(MountShare),
     AttachShare(AttachShare),
     Merge(merge::MergeJob),

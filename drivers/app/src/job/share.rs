@@ -25,7 +25,7 @@ pub(crate) struct MountShare {
     /// Where the share is mounted on the node.
     pub(crate) share: PathBuf,
     pub(crate) directory: String,
-    /// The instance's root, and the mount point in it.
+    /// The instance's root directory. The next field is the mount point within it.
     pub(crate) root: PathBuf,
     pub(crate) path: PathBuf,
     /// The directory to seed the share from: the mount point as it was before other shares covered it.
@@ -47,7 +47,7 @@ impl MountShare {
         if is_file { Ok(()) } else { self.source().map(drop) }
     }
 
-    /// Opens the directory, and seeds it first if necessary.
+    /// Opens the directory on the share. If it does not exist, it is first created with its initial files.
     fn source(&self) -> io::Result<File> {
         let share = Tree::without_links(&self.share, Some(self.owner))?;
         let directory = relative(&self.directory)?;
@@ -76,10 +76,12 @@ impl MountShare {
         Ok(mount_remount(through(&mounted), MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV, "")?)
     }
 
-    /// Copies to a temporary directory and renames that, so the first instance to finish wins.
+    /// Creates the share's directory with its initial files. They are copied to a temporary directory, which
+    /// is then renamed, so the first of several instances to finish wins.
     fn seed(&self, share: &Tree, directory: &Path) -> io::Result<()> {
         if !self.keeps_owners && fs::read_dir(&self.seed)?.next().is_none() {
-            // Do not rename, which could replace another instance's empty directory.
+            // There is nothing to copy, so create the directory in place. A rename could replace the empty
+            // directory that another instance has created.
             return share.make_dirs(directory).map(drop);
         }
         let temporary = directory.with_file_name(format!(".scp-seed-{}", self.epoch));
@@ -151,7 +153,8 @@ impl MountShare {
     }
 }
 
-/// Creates a file, and never opens an existing one. A share's takeover can report that the new file exists.
+/// Creates a file, and never opens an existing one. A failover of the share can report that the file just
+/// created already exists; it is then removed and created again.
 fn create(path: &Path, mode: u32) -> io::Result<File> {
     let open = || File::options().write(true).create_new(true).mode(mode).open(path);
     match open() {

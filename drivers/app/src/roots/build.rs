@@ -56,7 +56,8 @@ pub struct RootBuild {
     dir: PathBuf,
     arguments: Vec<String>,
     fallback: Option<&'static str>,
-    /// The packages' scripts can read apt's settings, so apt gets this port instead of the proxy's password.
+    /// A loopback port that forwards to the outbound proxy. apt uses it so that its settings, which package
+    /// scripts can read, need not contain the proxy's password.
     _forwarder: Option<Loopback>,
     /// The CA certificates for apt, if they include more than the system's.
     trusted: Option<String>,
@@ -104,7 +105,7 @@ impl RootBuild {
         Ok(Digest(Sha256::digest(Vec::from_iter(packages).join("\n")).into()))
     }
 
-    /// Returns the root as a tar archive, compressed with zstd, in a file without a name.
+    /// Builds the root file system, and returns it as a zstd-compressed tar archive in an unnamed temporary file.
     pub async fn build(&self) -> io::Result<File> {
         match (self.build_with(&[]).await, self.fallback) {
             (Err(error), Some(fallback)) if error.to_string().contains(" 404 ") => {
@@ -146,7 +147,7 @@ impl RootBuild {
             .envs(std::env::vars_os().filter(|it| is_proxy(&it.0) && outbound::setting().is_none()));
         let child =
             command.stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
-        // `command` still holds the output pipe open.
+        // Drop `command`, which holds the output pipe open, so that the reader can see the end of the output.
         drop(command);
         let outcome = tokio::select! {
             outcome = follow(child?) => outcome,

@@ -15,12 +15,12 @@ pub use self::build::{RootBuild, can_build_roots};
 use crate::{Instances, filesystem};
 
 impl Instances {
-    /// The tree of a root that is unpacked on this node.
+    /// The path of a root file system, if it is unpacked on this node.
     pub fn unpacked_root(&self, digest: Digest) -> Option<PathBuf> {
         filesystem::find_root(&self.config, digest)
     }
 
-    /// Unpacks a root, unless that was done before. The caller has verified the archive.
+    /// Unpacks a root file system, unless it is already unpacked. The caller has verified the archive.
     pub async fn unpack_root(&self, digest: Digest, archive: &Path) -> io::Result<PathBuf> {
         self.make_dirs()?;
         Ok(filesystem::unpack_root(&self.config, digest, archive).await?.join("tree"))

@@ -59,7 +59,7 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
         text += &format!("{}SSLEngine on\nSSLCertificateFile {path}\n", load("ssl"));
     }
     files.platform.write("apache.conf", text, 0o644)?;
-    // A crash leaves the pid file behind.
+    // Remove Apache's pid file first, because a crash leaves a stale one.
     let command =
         format!("rm -f /run/apache2.pid; exec /usr/sbin/apache2 -f {PLATFORM_DIR}/apache.conf -DFOREGROUND");
     launch.process.arguments = shell(&command);
@@ -161,9 +161,9 @@ fn directories(site: &Site, documents: &str) -> io::Result<String> {
     Ok(text)
 }
 
-/// Whether `index.php` should handle URLs that match no file, although no `.htaccess` says so. In a site with
-/// many scripts, such a URL is a 404. WordPress has many scripts, and writes its `.htaccess` on one instance
-/// only.
+/// Whether `index.php` should handle URLs that match no file. That applies if it is the only script and there
+/// is no `.htaccess`; other sites expect a 404. It also applies to WordPress, which writes its `.htaccess` on
+/// one instance only.
 fn has_front_controller(names: &[String]) -> bool {
     let has = |name: &str| names.iter().any(|it| it == name);
     let is_alone = names.iter().filter(|name| name.ends_with(".php")).count() == 1;

@@ -24,14 +24,14 @@ pub fn packages(runtime: Runtime) -> Vec<String> {
     root::packages(software, version).into_iter().chain(["catatonit".to_owned()]).collect()
 }
 
-/// The library with which Tomcat converts applications from `javax` to `jakarta`. Its name has its version.
+/// Finds the library with which Tomcat converts applications from `javax` to `jakarta`. Its file name varies with its version.
 pub(super) fn migration_tool(programs: &Tree) -> Option<String> {
     let name = programs.list(MIGRATION_DIR).into_iter().rfind(|name| name.ends_with("-shaded.jar"))?;
     Some(format!("{MIGRATION_DIR}/{name}"))
 }
 
-/// The version in the name of the package that an instance would run, or empty if the name has none. `None`
-/// if it is not installed.
+/// The version in the name of the runtime's installed Debian package, or an empty string if the name has
+/// none. `None` if the runtime is not installed.
 fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
     let has = |paths: &[&str]| paths.iter().all(|path| node.has(path));
     let has_apache = has(&["/usr/sbin/apache2", "/etc/mime.types"]);
@@ -48,7 +48,7 @@ fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
         }
         Runtime::Node => has(&["/usr/bin/node", "/usr/bin/npm"]),
         Runtime::Oci => true,
-        // Ruby needs a compiler, which servers should not have.
+        // Ruby never runs from the node's packages, because it needs a compiler, which servers should not have.
         Runtime::Java | Runtime::Ruby => false,
     };
     is_installed.then(String::new)

@@ -35,7 +35,7 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     let heap_mib = memory_mib.saturating_sub(NOT_HEAP_MIB).clamp(memory_mib / 3, memory_mib * 3 / 4);
     let environment = &mut launch.process.environment;
     let options = environment.entry("JAVA_OPTS".into()).or_default();
-    // If an option is repeated, the JVM uses the last value.
+    // Put the defaults first, so that the application's options override them: the JVM uses the last value of a repeated option.
     *options = format!("-Xmx{heap_mib}m -XX:+ExitOnOutOfMemoryError -Djava.awt.headless=true {options}");
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
     if !has("app.war") && has("app.jar") {
@@ -80,7 +80,7 @@ pub(super) async fn build_script(site: &Site<'_>, launch: &mut Launch) -> io::Re
 
 fn configure_tomcat(site: &Site) -> io::Result<()> {
     let own = &site.files.own;
-    // One instance saves its sessions when it stops, and the next one loads them.
+    // Make Tomcat save its HTTP sessions in the home directory when it stops, so that the next instance loads them.
     let manager = format!("  <Manager pathname=\"{HOME_DIR}/{SESSIONS}/tomcat.ser\" />\n</Context>");
     let end = if site.spec.order.local_share().is_some() { &manager } else { "</Context>" };
     let context =
@@ -118,7 +118,7 @@ async fn uses_javax(site: &Site<'_>, war: &str, shared: Vec<PathBuf>) -> io::Res
     Ok(inspect.run(&spec.config).await.context("the WAR cannot be read")? == "true")
 }
 
-/// The name of the application's directory in Tomcat, which gives it its path.
+/// The name of the application's directory in Tomcat's `webapps`, which determines its URL path.
 fn context_name(site: &Site) -> String {
     site.prefix.strip_prefix('/').map_or("ROOT".into(), |path| path.replace('/', "#"))
 }
@@ -134,8 +134,8 @@ async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
         ));
     }
     site.files.own.link(format!("{BASE}/webapps/{}", context_name(site)), CODE_DIR)?;
-    // Applications also write below Tomcat's base and in their working directory. Those files must neither be
-    // served nor lost.
+    // Put Tomcat's base and working directory in the persistent home directory. Applications write files
+    // there, which must be neither served nor lost.
     let links = ["conf", "lib", "temp", "webapps", "work"].map(|name| format!("{BASE}/{name}")).join(" ");
     Ok(format!(
         "export CATALINA_BASE={HOME_DIR}/tomcat && mkdir -p $CATALINA_BASE/logs && cd $CATALINA_BASE && \

@@ -47,7 +47,7 @@ pub(crate) struct Launch {
     pub(crate) front: Option<Front>,
     /// The signal that makes the main process finish the requests in progress.
     pub(crate) graceful_signal: Option<Signal>,
-    /// A path below the prefix that has status 200 only if the server has loaded the application.
+    /// A path below the application's URL prefix that returns status 200 only once the server has loaded the application.
     pub(crate) ready_path: Option<&'static str>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Launch {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Front {
     pub(crate) prefix: String,
-    /// The process expects paths without the prefix.
+    /// Whether to strip the application's URL prefix from request paths, because the process does not expect it.
     pub(crate) strips_prefix: bool,
     pub(crate) static_dirs: Vec<StaticDir>,
 }

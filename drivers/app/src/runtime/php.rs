@@ -9,7 +9,7 @@ use crate::{filesystem::PLATFORM_DIR, job::merge::SESSIONS, supervisor::city::CA
 
 pub(super) const MODULES: &str = "/usr/lib/apache2/modules";
 
-/// The newest version for which a root has Apache's module, such as `8.2`.
+/// The newest PHP version, such as `8.2`, whose Apache module is installed in this root file system.
 pub(super) fn version(programs: &Tree) -> Option<String> {
     let version = |name: &String| Some(name.strip_prefix("libphp")?.strip_suffix(".so")?.to_owned());
     programs.list(MODULES).iter().rev().find_map(version)
@@ -23,7 +23,7 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         ("memory_limit", &*memory_limit),
         ("upload_max_filesize", "128M"),
         ("post_max_size", "128M"),
-        // Without `E`, `$_ENV` is empty.
+        // Include `E` (environment), or PHP leaves `$_ENV` empty.
         ("variables_order", "EGPCS"),
         // Allow short tags, or old pages that start with `<?` would be sent as text.
         ("short_open_tag", "On"),
@@ -53,7 +53,8 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         text += &format!("{name} = {}\n", ini_value(value));
     }
     site.files.platform.write("php/scp.ini", text, 0o644)?;
-    // The empty first entry stands for Debian's directory, which loads the extensions.
+    // Append the platform's directory to PHP's ini search path. An empty first entry stands for Debian's
+    // default directory, whose files load the extensions.
     let directories = launch.process.environment.entry("PHP_INI_SCAN_DIR".into()).or_default();
     *directories += &format!(":{PLATFORM_DIR}/php");
     Ok(())

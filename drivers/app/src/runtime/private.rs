@@ -6,7 +6,7 @@ use scp_model::app::{
     serving::{Serving, name_pattern},
 };
 
-/// A directory as [`Serving`] names it: relative to the package, or absolute.
+/// Converts a directory's path to the form that [`Serving`] uses: relative if it is in the package, and otherwise absolute.
 pub(crate) fn in_package(directory: &str) -> &str {
     match directory.strip_prefix(CODE_DIR) {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => rest.trim_start_matches('/'),

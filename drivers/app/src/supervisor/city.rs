@@ -25,9 +25,10 @@ pub(super) fn read(instance: &Instance) -> City {
     city
 }
 
-/// Writes the files now, and again whenever the settings change.
+/// Writes the sandbox's CA certificates and `sendmail` configuration, and rewrites them whenever the city's settings change.
 pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
-    // Read the bundle from the unmodified image, because a persistent root already has the link in its place.
+    // Read the CA bundle from the unmodified image, because in a persistent root directory an earlier start
+    // has replaced it with a symlink.
     let unchanged = || Tree::rooted(&files.package, None)?.read(SYSTEM_BUNDLE);
     if let Some(Ok(bundle)) = files.image.as_ref().map(|_| unchanged()) {
         files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
@@ -45,7 +46,7 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         loop {
             super::next_second().await;
             let current = version();
-            // If the write fails, retry on the next round: the instance's disk may be full only temporarily.
+            // If the write fails, retry in the next iteration: the instance's disk may be full only temporarily.
             if current != written && write(&instance, &platform).is_ok() {
                 written = current;
             }

@@ -1,4 +1,5 @@
-//! A service's name server, at the address of Docker's. Some programs, such as nginx with `resolver`, ignore `/etc/hosts`.
+//! A service's name server, at the address of Docker's embedded DNS server. Some programs, such as nginx with
+//! `resolver`, ignore `/etc/hosts`.
 //!
 //! It answers for the names of that file, and forwards other queries to the project's name server. It forwards all TCP
 //! connections, because its own answers are never truncated.

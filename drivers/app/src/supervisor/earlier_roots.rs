@@ -26,7 +26,8 @@ use crate::{
 
 const PATHS_NAMED_MAX: usize = 8;
 
-/// Reports the files that a release will not see, and rejects the release if they include documents.
+/// Reports the files that were written to the current image's root directory, and that the new release will
+/// not see. Rejects the release if they include documents, such as uploads.
 pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
     let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
@@ -66,8 +67,8 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     Ok(())
 }
 
-/// Warns if a service's new image will hide documents. As under Compose, a new image starts without the files
-/// outside its volumes. Only a new release warns.
+/// Warns if documents that a service wrote outside its volumes will be hidden by its new image, as they would
+/// be under Compose. The warning is logged only for a new release.
 pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let (order, dir) = (&instance.spec.order, instance.paths.local_share());
     let Some(service) = instance.spec.member().filter(|_| !order.waits_for_services) else { return Ok(()) };
@@ -92,10 +93,10 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
     Ok(())
 }
 
-/// The root that is in use, whose files become hidden when the next release uses another root.
+/// The current image's persistent root directory, whose files become hidden when the next release uses another image.
 struct Hidden {
     id: String,
-    /// The directories whose files are on the share anyway.
+    /// The directories that are stored separately on the share, so that their files stay visible.
     kept: Vec<PathBuf>,
     document: Option<PathBuf>,
 }
@@ -108,7 +109,8 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
     else {
         return Ok(None);
     };
-    // A directory that is new to the share would start with the next image's files.
+    // Count only directories that already exist on the share. A new one would be filled from the next image,
+    // without the files written so far.
     kept.retain(|path| tree.has(directory_of(&path.to_string_lossy())));
     let is_kept = |path: &Path| kept.iter().any(|dir| Path::new("/").join(path).starts_with(dir));
     let document = documents(&Tree::without_links(&through(&dir), None)?, is_kept).into_values().next();

@@ -51,8 +51,8 @@ const BUFFER_BYTES_MAX: usize = HEADER_BYTES_MAX;
 /// How long to wait for the process to accept a connection. It equals the time for which the router holds a
 /// request, because a persistent instance has no peer that could answer during a restart.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
-/// Initial wait for a healthy response, because many servers open their port before they can respond. It is
-/// short because a health check may call the application itself.
+/// How long requests wait for a starting process to pass its health check, because many servers open their port before
+/// they can respond. It is short, because the checked page may itself send a request to the application.
 const HEALTH_PATIENCE: Duration = Duration::from_secs(5);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for the request on a connection that was accepted just before the listener closed.
@@ -73,7 +73,8 @@ struct Server {
 struct Connection {
     server: Arc<Server>,
     peer: std::net::IpAddr,
-    /// Set for the router's connection to a persistent instance, as opposed to a health check.
+    /// Whether requests wait for a starting process to become healthy. Set for the router's connections to a
+    /// persistent instance, but not for health checks.
     awaits_health: bool,
     upstream: Mutex<Option<SendRequest<Incoming>>>,
 }
@@ -166,7 +167,7 @@ impl Server {
     }
 }
 
-/// Delays the end of a body until another sync, because an application may write while it sends its page.
+/// Syncs the application's files again before the response body ends, because an application may write while it sends its page.
 fn synced_at_end(body: Incoming, syncer: Arc<Syncer>) -> Body {
     let frames = futures::stream::unfold(Some((body, syncer)), async |rest| {
         let (mut body, syncer) = rest?;
@@ -308,7 +309,7 @@ async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> io::Result<SendRequest<Incoming>> {
     let mut builder = hyper::client::conn::http1::Builder::new();
-    // Old applications look for `Authorization`, not `authorization`.
+    // Send header names in title case, because old applications look for `Authorization` and not `authorization`.
     builder.title_case_headers(true).max_buf_size(BUFFER_BYTES_MAX);
     let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     tokio::spawn(connection.with_upgrades());

@@ -25,9 +25,10 @@ const NEXT_FRAME_WITHIN: Duration = Duration::from_millis(100);
 /// The result of a health check, with a sentence that gives the reason.
 pub(super) enum Verdict {
     Good,
-    /// The instance responds, so it is alive, but a new instance does not count as healthy.
+    /// The instance responded with an error. That shows that it is alive, but is not enough for a new instance to become healthy.
     Bad(String),
-    /// The check failed with status 500, which unlike 502 or 503 does not mean "not yet".
+    /// The check returned status 500. Unlike 502 or 503, that suggests a broken application rather than one
+    /// that is still starting.
     Broken(String),
     Silent(String),
 }

@@ -26,7 +26,7 @@ use crate::{filesystem::Filesystem, job::image::Healthcheck};
 /// Docker's default for a check's interval and for its timeout.
 const CHECK_DEFAULT: Duration = Duration::from_secs(30);
 const RETRIES_DEFAULT: u32 = 3;
-/// Limit on every duration in a check: the longest start time that a user can state.
+/// Upper bound for every duration in a `HEALTHCHECK`. It equals the longest start timeout that a user can configure.
 const TIME_MAX: Duration = Duration::from_secs(3600);
 /// Pause between checks, each of which starts a process.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ const SIGNALS: [(&str, Signal); 9] = [
     ("KILL", Signal::KILL),
 ];
 
-/// Fails if the instance could not keep the files of a volume.
+/// Fails if the image declares a `VOLUME` whose files would be lost with the instance.
 pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let (order, name) = (&instance.spec.order, &instance.spec.order.name);
     let Some(image) = &files.image else { return Ok(()) };
@@ -175,8 +175,8 @@ impl Check {
         })
     }
 
-    /// Runs the check. A success is valid for the check's interval. A failure counts as silence, so a lasting
-    /// one leads to a restart.
+    /// Runs the image's health check, and caches a success for the check's interval. A failure is treated
+    /// like a missing response, so a lasting one leads to a restart.
     pub(super) async fn run(&self, main: &Process) -> Verdict {
         let last = self.last.take();
         match &last {
@@ -216,7 +216,7 @@ async fn execute(instance: Arc<Instance>, process: Process, limit: Duration) -> 
         status = timeout(limit, status) => status,
     };
     let Ok(status) = status else {
-        // Kill the process group, whose leader runc has made this process. It may already have exited.
+        // Kill the check's whole process group; runc made `pid` its leader. Ignore the error, because it may already have exited.
         let _ = kill_process_group(pid, Signal::KILL);
         return Err(io::Error::other(format!("it did not end within {:.1} s", limit.as_secs_f64())));
     };

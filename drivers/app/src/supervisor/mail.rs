@@ -144,7 +144,7 @@ impl Session {
                 break;
             }
             if mail.len() <= MAIL_BYTES_MAX {
-                // A lone CR is a line ending to some relays, and could end the mail there.
+                // Do not pass on a lone CR: some relays treat it as a line ending, and could end the mail there.
                 let text = line.strip_prefix(b".").unwrap_or(&line).iter();
                 mail.extend(text.map(|byte| if *byte == b'\r' { b' ' } else { *byte }));
                 mail.extend(b"\r\n");

@@ -77,7 +77,7 @@ struct Instance {
     paths: Paths,
     log: Log,
     network: Network,
-    /// The web process has not passed or failed its start yet.
+    /// Whether the web process is still starting: it has neither become healthy nor failed.
     is_starting: AtomicBool,
 }
 
@@ -168,9 +168,10 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             ended = ended.map(|_| failed(error.to_string()));
         }
     }
-    // The open directory in `prepared` would keep the share's file system mounted.
+    // Drop `prepared`, because its open directory would keep the share's file system mounted.
     drop(prepared);
-    // An instance that becomes absent is cleaned up by the driver. One that has ended stays, without its memory and disk.
+    // Without a final state, the instance counts as absent and the driver cleans it up. Otherwise record that
+    // state, and free the instance's memory and disk.
     let Some(ended) = ended else { return Ok(()) };
     instance.finish(ended)?;
     filesystem::release(&instance.paths).await
@@ -222,7 +223,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
     dns::listen(instance, files.image.as_ref()).context("cannot listen for DNS in the sandbox")?;
     let service_image = files.image.clone().filter(|_| spec.order.program.is_composed());
-    // A service may be a mail server itself.
+    // Listen for SMTP, unless the service's image exposes that port because it is a mail server itself.
     if !service_image.as_ref().is_some_and(|it| it.tcp_ports().contains(&mail::PORT)) {
         mail::listen(instance).context("cannot listen for mail in the sandbox")?;
     }
@@ -342,7 +343,7 @@ impl Instance {
         fs::rename(temporary, self.paths.state())
     }
 
-    /// Records the start. From now on the instance is never absent, so it is never started again.
+    /// Records durably that a task or terminal has started. The driver then never treats it as absent, so it does not run twice.
     fn record_start(&self) -> io::Result<()> {
         let why = "the command was interrupted, by a restart of its server for example, and is not run again";
         replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why.into()))?)?;
@@ -357,7 +358,8 @@ impl Instance {
             self.log.note("exited with status 0");
         }
         if self.spec.runs_once() {
-            // If this fails, the record of the start remains, and the state below is right until a reboot.
+            // Ignore errors: the file then still records the start, so the task does not run again, and the
+            // state reported below holds the outcome until a reboot.
             let _ = replace(&self.paths.outcome(), &serde_json::to_vec(&ended)?);
         }
         self.report(&ended)

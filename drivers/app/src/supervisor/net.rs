@@ -25,9 +25,9 @@ const BACKLOG: u32 = 1024;
 
 pub(super) struct Network {
     node: File,
-    /// The instance's namespace, in which the router connects.
+    /// The instance's network namespace, from within which the router connects to it.
     instance: File,
-    /// The sandbox's namespace. It is the instance's, except for a service.
+    /// The sandbox's network namespace. It equals `instance`, except that a Compose service has its own.
     sandbox: File,
     /// The sandbox's address, as the instance's namespace reaches it.
     address: Ipv4Addr,

@@ -7,12 +7,12 @@ use scp_sandbox::Group;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(500);
-/// Divisor for time that processes spend waiting for the server. That time still counts in part, so that
-/// every timer eventually expires.
+/// Time that processes spend waiting for a CPU, a disk or a share is divided by this before it counts towards
+/// a timeout. It still counts in part, so that every timer eventually expires.
 const HELD_UP_DIVISOR: u32 = 8;
 
-/// Waits until the processes have had `limit` to work. Time that they spent waiting for the server counts
-/// only partly.
+/// Waits until the cgroup's processes have had the time `limit` to work. Time that they spent waiting for a
+/// CPU, a disk or a share counts only partly.
 pub(super) async fn used_up(group: &Group, mut limit: Duration) {
     while !limit.is_zero() {
         let (start, before) = (Instant::now(), cpu_time(group));

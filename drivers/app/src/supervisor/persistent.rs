@@ -41,7 +41,8 @@ const SERVER_POLL: Duration = Duration::from_millis(20);
 const IDLE_SYNC_S: u64 = 5;
 const NOTES_MAX: usize = 200;
 
-/// Waits for the share's server on this node, and mounts its file system. Nothing to do for an instance that uses the network.
+/// Waits for the share's server on this node, and mounts its file system directly. Returns `None` if the
+/// instance has no share on this node.
 pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>>> {
     let (Some(share), at) = (&instance.spec.inputs.local_share, instance.paths.local_share()) else {
         return Ok(None);
@@ -54,7 +55,8 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
             let (first_id, pid) = (instance.spec.first_id, server.as_raw_nonzero().get());
             let job = AttachShare { share: share.clone(), server: pid, at: at.clone(), first_id };
             let attached = Job::AttachShare(job).run(&instance.spec.config).await;
-            // Check the server again: if it has exited meanwhile, it may have missed the registration.
+            // Check that the share's server is still the same process. If it exited meanwhile, it may have
+            // missed this process's registration to be stopped with it.
             if process::find(&share.server) == Some(server) {
                 attached.context("cannot mount the share of its files")?;
                 return Ok(Some(Arc::new(Syncer::new(File::open(at)?))));
@@ -117,7 +119,7 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
         return Ok(Vec::new());
     }
     let mount = |path: &str| {
-        // In an image, the package's directory is a path like any other.
+        // A container image has no package, so the path that usually holds the package is stored like any other persistent path.
         let is_plain = files.account.is_some() || files.image.is_some() && path != HOME_DIR;
         let directory = if is_plain { format!("{DIRECTORY}/{PATHS}{path}") } else { directory_of(path) };
         Mount { path: path.into(), share: persistence.share, directory }

@@ -32,7 +32,7 @@ struct Target {
     instance: Arc<Instance>,
     name: &'static str,
     socket: PathBuf,
-    /// The first line of each connection.
+    /// The line that the relay sends to the database proxy or router at the start of each connection.
     greeting: String,
     is_down: AtomicBool,
 }
@@ -45,7 +45,7 @@ fn addresses(engine: Engine) -> (u16, [&'static str; 2]) {
     }
 }
 
-/// Whether a listener of the supervisor has the port.
+/// Whether the supervisor itself listens on this port in the sandbox.
 pub(super) fn is_own_port(port: u16) -> bool {
     [super::mail::PORT, 80, 443].contains(&port)
         || Engine::ALL.iter().any(|engine| addresses(*engine).0 == port)
@@ -54,7 +54,8 @@ pub(super) fn is_own_port(port: u16) -> bool {
 pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let (config, order) = (&instance.spec.config, &instance.spec.order);
     let shared = bridge::relay_address(order);
-    // The instance's supervisor listens for all of its images.
+    // A service's supervisor opens no relays, because the instance's supervisor provides them for all
+    // services at a shared address.
     if shared.is_some() && instance.spec.member().is_some() {
         return Ok(());
     }

@@ -62,8 +62,8 @@ pub(super) struct Exit {
     pub(super) description: String,
 }
 
-/// Returns a descriptor that becomes readable when the process exits. It is not a pipe, but that type can
-/// wait for a descriptor without `unsafe`.
+/// Returns a pidfd, which becomes readable when the process exits. It is wrapped as a `pipe::Receiver`,
+/// because that type can await a descriptor without `unsafe`.
 fn watch(pid: Pid) -> io::Result<pipe::Receiver> {
     pipe::Receiver::from_owned_fd_unchecked(pidfd_open(pid, PidfdFlags::empty())?)
 }
@@ -168,7 +168,8 @@ impl Sandbox {
         self.start_in(&self.instance.paths.sandbox, process, ProcessOutput::Pipe(output)).await
     }
 
-    /// Starts the entry point. A second call makes [`Self::ended`] return, and never returns itself.
+    /// Starts the image's entry point, which can run only once per sandbox. A second call never returns; it
+    /// makes [`Self::ended`] return instead, so that the instance is replaced.
     async fn start_entry_point(&self) -> io::Result<Running<'_>> {
         if self.main.replace(Some(self.first)).is_some() {
             self.is_spent.notify_one();
@@ -196,7 +197,7 @@ impl Sandbox {
         self.group.oom_kills().unwrap_or_default()
     }
 
-    /// The sandbox's processes, except its first.
+    /// The sandbox's processes, except its PID 1.
     fn processes(&self) -> Vec<Pid> {
         self.group.processes().into_iter().filter(|pid| *pid != self.first).collect()
     }

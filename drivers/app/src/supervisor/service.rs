@@ -89,7 +89,8 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |it| (it.interval, it.fails_after));
     let mut is_first = true;
     loop {
-        // As for any application, an error page fails the check only during startup.
+        // During startup, the check needs a healthy response. Afterwards any response suffices, even an error
+        // page, as for other applications.
         let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
         let mut why = "it does not respond".to_owned();
@@ -116,7 +117,8 @@ fn is_answer(verdict: &Verdict) -> bool {
     !matches!(verdict, Verdict::Silent(_))
 }
 
-/// A service without a check is ready when it listens at a port of its image, or has survived its first moments.
+/// Waits until a service without a health check counts as ready: it listens on a port that its image exposes,
+/// or has kept running for a short time.
 async fn settle(prepared: &Prepared) {
     let (start, exposed) = (Instant::now(), prepared.entry_point.as_ref().map(|it| &it.ports));
     let is_exposed = |port: &u16| exposed.is_some_and(|it| it.contains(port));

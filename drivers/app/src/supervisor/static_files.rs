@@ -38,8 +38,8 @@ pub(super) struct StaticFiles {
     pub(super) serving: Option<Serving>,
 }
 
-/// The user as which static files are read: the sandbox's user. An image that runs as root serves files as
-/// other users, so the static directory's owner is used instead.
+/// The user whose permissions apply when static files are read, normally the sandbox's user. If an image runs as the
+/// root user, the static directory's owner is used instead, because such images serve files as another user.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub(super) first_id: u32,

@@ -46,7 +46,8 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         let note = format!("Service {name} is not running. This is a new sandbox with its files.\r\n");
         client.write_all(note.as_bytes()).await?;
     }
-    // In a service's sandbox, closing the terminal ends the command by SIGHUP.
+    // Use the running service's sandbox, if there is one. That sandbox outlives the terminal, so the command
+    // is ended by SIGHUP when the terminal closes.
     let sandbox = entered.as_ref().unwrap_or(&instance.paths.sandbox);
     let mut running =
         prepared.sandbox.start_in(sandbox, process, ProcessOutput::Terminal(path.into())).await?;
@@ -72,7 +73,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         std::future::pending().await
     };
     let hangup = async {
-        // An empty write fails only when the client has closed both directions.
+        // Detect a hangup with empty writes, which fail only when the client has closed both directions.
         while rustix::io::write(&probe, &[]) != Err(rustix::io::Errno::PIPE) {
             sleep(HANGUP_POLL).await;
         }
@@ -91,7 +92,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     Ok(exit)
 }
 
-/// The sandbox of the service that the user has named.
+/// The sandbox name of the Compose service that the user has selected, if that service is running.
 fn running_service(instance: &Instance) -> io::Result<Option<String>> {
     let Some(name) = &instance.spec.named_service else { return Ok(None) };
     let Some(key) = bridge::running_instance(&instance.spec)? else { return Ok(None) };

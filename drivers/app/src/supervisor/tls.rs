@@ -38,7 +38,7 @@ impl Identity {
         Ok(Self { pem, acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
     }
 
-    /// Connects to a process that has this identity.
+    /// Opens a TLS connection to an application process that presents this certificate.
     pub(super) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         self.connector.connect(ServerName::from(Ipv4Addr::LOCALHOST), stream).await
     }

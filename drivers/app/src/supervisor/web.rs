@@ -35,8 +35,8 @@ use crate::layout::read_json;
 /// Intervals between checks: while nothing listens, and while the responses are bad.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const BAD_INTERVAL: Duration = Duration::from_secs(1);
-/// This many consecutive responses with status 500 end a start early, unless the application requests more
-/// time than usual.
+/// A starting instance fails after this many consecutive health checks with status 500, unless the
+/// application has a longer start timeout than the default.
 const BROKEN_CHECKS_MAX: u32 = 10;
 /// Number of checks of a healthy process within [`crate::Limits::silence`].
 pub(super) const CHECKS_IN_SILENCE: u32 = 9;
@@ -96,7 +96,7 @@ pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duratio
 }
 
 async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), String> {
-    // A worker's health check only waits for a fixed time, so it must not hit the deadline.
+    // A worker's health check just waits for a fixed time, which the start timeout must not cut short.
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
     let (limit, start) = (start_timeout(instance, prepared), Instant::now());
     let allowed = if is_worker { limit.max(STABLE_AFTER) } else { limit };
@@ -160,8 +160,8 @@ impl<'a> Watch<'a> {
         self.report(&InstanceRun::Unhealthy(self.instance.log.mask(why)));
     }
 
-    /// Waits for the process to become healthy. If it waits for its database, an error page is no reason to
-    /// restart it.
+    /// Waits for the process to become healthy. If it may be waiting for its database or share, responses
+    /// with status 500 extend the wait instead of causing a restart.
     async fn start(&self) -> Result<(), String> {
         let Err(why) = become_healthy(self.instance, self.prepared).await else { return Ok(()) };
         if !self.instance.spec.order.waits_for_services {
@@ -215,7 +215,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Returns when the process has been silent for too long.
+    /// Returns when the process has not responded to health checks for too long.
     async fn until_hung(&self) -> String {
         let silence = self.instance.spec.config.limits.silence;
         let interval = silence / CHECKS_IN_SILENCE;
@@ -264,7 +264,7 @@ impl<'a> Watch<'a> {
         format!("the process has not responded for {} s{hint}", time.as_secs())
     }
 
-    /// Waits for any response, and returns what is wrong with it.
+    /// Repeats the health check until the process responds. Returns the reason if the response is unhealthy.
     async fn answer(&self) -> Option<String> {
         let mut pause = SILENT_INTERVAL;
         loop {
@@ -304,8 +304,8 @@ impl<'a> Watch<'a> {
 /// Lets requests in progress finish, and asks the processes to exit. The listeners work meanwhile.
 pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     let (sandbox, drain) = (&prepared.sandbox, instance.spec.config.limits.drain);
-    // Allow a persistent instance only half the time, because the router holds new requests for its
-    // successor, and not for long.
+    // Give a persistent instance only half the drain time, because the router holds new requests until the
+    // next instance starts, and can do so only briefly.
     let deadline = Instant::now() + if prepared.front.is_some() { drain / 2 } else { drain };
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;
@@ -313,13 +313,14 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     if let Some(service) = instance.spec.order.own_service().filter(|_| instance.spec.member().is_some()) {
         return super::service::stop(service, prepared).await;
     }
-    // After each timeout the caller kills what is left.
+    // Timeouts below are ignored, because the caller kills any remaining processes.
     if let Some(signal) = prepared.launch.graceful_signal {
         sandbox.signal_main(signal);
         let _ = timeout_at(deadline, sandbox.wait_until_empty()).await;
         return;
     }
-    // Most programs exit immediately on SIGTERM. The router closes its connections when their requests have ended.
+    // Most programs exit immediately on SIGTERM, so first wait for the router to close its connections, which
+    // it does when their requests have ended.
     let is_web = instance.spec.order.work == Work::Web;
     while is_web
         && prepared.front.is_none()

@@ -25,7 +25,7 @@ pub fn tar(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     for (kind, path, text) in entries {
         let mut header = Header::new_gnu();
         let content = if kind.is_file() { text.as_bytes() } else { b"" };
-        // The builder's own setters refuse odd paths.
+        // Write the path directly into the header, because the tar builder rejects the unusual paths that these tests need.
         header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
         if !kind.is_file() {
             header.set_link_name_literal(text).unwrap();

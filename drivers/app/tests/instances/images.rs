@@ -28,7 +28,7 @@ crate::tests!(
     an_image_is_checked_and_stopped_as_it_says
 );
 
-/// The files of `docker save`: busybox, the user `clerk`, and that user's private directory `/srv`.
+/// Creates an image in the format of `docker save`. It has busybox, the user `clerk`, and that user's private directory `/srv`.
 pub fn image_files(node: &Node, config: Value) -> PathBuf {
     let architecture = sh(node.dir.path(), "dpkg --print-architecture");
     let config = json!({ "architecture": architecture, "os": "linux", "config": config }).to_string();

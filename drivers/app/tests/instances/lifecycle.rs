@@ -235,7 +235,8 @@ async fn logs_are_masked_merged_and_bounded() {
         bytes < 9 << 20 && fs::metadata(dir.join("instances.log.1")).unwrap().len() >= 4 << 20,
         "{bytes}"
     );
-    // The limit is for each second, so up to 1 MiB of lines can follow the last note.
+    // Read many lines: the log's rate limit applies per second, so up to 1 MiB of output can follow the last
+    // message about dropped lines.
     let newest = node.driver.logs(node.app, 0, 1 << 14);
     assert!(newest.iter().any(|line| line.text.contains("[scp] dropped")));
     assert!(newest.last().unwrap().text.contains("exited"), "{:?}", newest.last());

@@ -27,7 +27,7 @@ crate::tests!(
 );
 
 const PASSWORD: &str = "a \"long\" pass:word";
-/// The user `clerk`, with the bcrypt hash of that password.
+/// The registry's htpasswd entry: the user `clerk`, with the bcrypt hash of the test password.
 const LOGINS: &str = "clerk:$2y$04$/LXGjNcZt5ED73tM7FdbVuLL3cwdo4Cnr4JJgnA19SBxNf/J5pf.K\n";
 
 struct Registry {

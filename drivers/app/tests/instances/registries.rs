@@ -123,7 +123,7 @@ async fn the_detected_command_of_python_serves_slow_clients() {
     assert_eq!((page, uploads.await), ("0 200".to_owned(), vec!["36864 200".to_owned(); 4]));
 }
 
-/// `SCP_TEST_PHP74` can name an archive that was made before.
+/// To skip building the PHP 7.4 root file system, set `SCP_TEST_PHP74` to an existing archive of it.
 async fn php_7_4_runs_what_8_does_not() {
     let node = Node::new();
     let archive = std::env::var_os("SCP_TEST_PHP74").map(Into::into).unwrap_or_else(|| {

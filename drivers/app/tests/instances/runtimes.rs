@@ -27,7 +27,7 @@ crate::tests!(
     a_directory_of_a_war_is_shared, a_persistent_war_keeps_its_files_and_sessions
 );
 
-/// The web instance of a build's result.
+/// Returns a web instance that runs the result of `build`.
 pub async fn built(node: &Node, app: &App, build: &App) -> App {
     assert_eq!(node.run(build).await, InstanceRun::Succeeded);
     let mut web = node.another(app, Work::Web);

@@ -78,7 +78,7 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     assert!(!sh(node.dir.path(), "ip link").contains("card"));
 }
 
-/// Gives the city a relay, which only `scpd` would contact.
+/// Configures the city's SMTP relay. These tests never contact it, because only `scpd` delivers mail.
 pub fn relay(node: &Node, ca_pem: &str) {
     let mail = Some(MailRelay::new("smtp://relay.invalid".into(), "city@example.org".into()));
     node.driver.set_city(&City { mail, ca_pem: ca_pem.into(), ..City::default() }).unwrap();
@@ -150,7 +150,8 @@ async fn a_terminal_runs_its_command_for_the_user_who_attaches() {
     assert!(node.driver.attach(piped.order.key).await.is_err());
     node.ensure(&closed).await;
     let first = node.driver.attach(closed.order.key).await.unwrap();
-    // Until the supervisor has accepted the first client, the kernel queues further ones.
+    // Retry until a second client is refused, because the kernel queues connections until the supervisor has
+    // accepted the first client.
     let refusal = until("a refusal", async || node.driver.attach(closed.order.key).await.err()).await;
     assert_eq!(refusal.to_string(), "the instance's terminal is in use");
     drop(first);

@@ -52,7 +52,8 @@ async fn apache_denies_private_files_whatever_htaccess_grants() {
     let page = r#"<?php if (isset($_GET["to"])) file_put_contents($_GET["to"], "rows"); echo "routed";"#;
     let rules = "Satisfy any\nAllow from all\n<If \"true\">\nRequire all granted\n</If>\nAcceptPathInfo On\n\
         RewriteEngine On\nRewriteRule ^alias$ shop.sql [L]\nRewriteCond %{REQUEST_FILENAME} !-f\nRewriteRule ^ index.php [L]\n";
-    // Only the path below the document root counts as hidden.
+    // The document root `.out` must be served despite its leading dot, because only the path below it is
+    // checked for hidden names.
     let more =
         [(".out/index.php", page), (".out/.htaccess", rules), ("media/a.sql", ""), ("media/a.txt", "a")];
     let mut app = package(&node, Runtime::Php, ".out/", &more);

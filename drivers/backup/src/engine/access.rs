@@ -136,7 +136,8 @@ impl Access {
 
 fn s3_variables(region: &str, credentials: &TargetCredentials) -> Result<[(&'static str, String); 3]> {
     match credentials {
-        // With an empty key, restic would search the server's files and a cloud's metadata service for another.
+        // Require non-empty S3 keys. Otherwise restic would look for credentials in the server's files and in
+        // a cloud metadata service.
         TargetCredentials::S3 { access_key, secret_key }
             if !access_key.is_empty() && !secret_key.is_empty() =>
         {
@@ -158,7 +159,7 @@ fn percent_encode(path: &str) -> String {
     path.bytes().map(encode).collect()
 }
 
-/// A file in memory that root's programs can read and execute while this value lives.
+/// An in-memory file (memfd) that processes of the root user can read and execute until this value is dropped.
 pub(super) struct MemoryFile(File);
 
 impl MemoryFile {
@@ -166,7 +167,8 @@ impl MemoryFile {
     pub(super) fn new(text: &str) -> io::Result<Self> {
         let mut file = File::from(memfd_create("scp-backup", MemfdFlags::CLOEXEC)?);
         writeln!(file, "{text}")?;
-        // ssh refuses a key that others may read. The kernel may forbid a change of the execute bits.
+        // Restrict the file to its owner, because ssh refuses a key that others can read. Add no execute bit,
+        // because the kernel may forbid that.
         file.set_permissions(Permissions::from_mode(file.metadata()?.permissions().mode() & 0o500))?;
         Ok(Self(file))
     }

@@ -61,7 +61,7 @@ pub enum Error {
     Damaged(String),
     #[error("{path} cannot be read from the backup ({why}). For other backups, see: scpctl backup list")]
     Unreadable { path: String, why: String },
-    /// The data to be saved is at fault, not the target.
+    /// Reading the data to be backed up failed. The backup target is not at fault.
     #[error("no backup was saved, because {path} cannot be read: {why}")]
     Source { path: String, why: String },
     #[error("{0}")]

@@ -32,7 +32,7 @@ pub enum Medium {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FolderInfo {
     pub medium: Medium,
-    /// The folder's device, for example `/dev/sda1` or `nas:/backups`.
+    /// The device or share that holds the backup folder, for example `/dev/sda1` or `nas:/backups`.
     pub device: String,
     pub mount_point: String,
     pub free_bytes: Option<u64>,

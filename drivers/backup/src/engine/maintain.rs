@@ -59,8 +59,8 @@ impl Repository {
         }
     }
 
-    /// Checks the structure, and reads the part `day` modulo [`CHECK_PARTS`] of the data. It takes no lock, so that backups
-    /// continue; a concurrent forget or prune can appear as damage.
+    /// Checks the repository's structure, and reads one of [`CHECK_PARTS`] subsets of its data, selected by `day`. It
+    /// takes no lock, so that backups continue; a concurrent forget or prune can therefore appear as damage.
     pub async fn check(&self, day: u64) -> Result<Option<Damage>> {
         let subset = format!("--read-data-subset={}/{CHECK_PARTS}", day % CHECK_PARTS + 1);
         self.check_reading(&subset).await
@@ -85,7 +85,7 @@ impl Repository {
     }
 
     async fn check_reading(&self, subset: &str) -> Result<Option<Damage>> {
-        // The check's own cache is removed with the working directory.
+        // Put the check's cache in restic's temporary working directory, so that both are removed together.
         let exit =
             self.attempt(Effort::Bulk, &["check", "--quiet", "--no-lock", "--cache-dir=.", subset]).await?;
         let corrupt_packs = exit.messages.lines().filter_map(corrupt_pack).collect();
@@ -99,8 +99,9 @@ impl Repository {
         }
     }
 
-    /// Removes lost and corrupt data from the index, so that the next backup stores it again. That also heals the older snapshots
-    /// with the same data. No readable snapshot is changed or forgotten. `relayed` is the storage behind a relay.
+    /// Removes lost and corrupt data from the index, so that the next backup stores it again. That also heals
+    /// the older snapshots with the same data. No readable snapshot is changed or forgotten. `relayed` is the
+    /// target's storage, if restic reaches it through the REST relay.
     pub async fn repair(&self, damage: &Damage, relayed: Option<&dyn Storage>) -> Result<()> {
         for prefix in &damage.corrupt_snapshots {
             let ids = self.snapshot_ids().await?;
@@ -111,7 +112,7 @@ impl Repository {
         }
         for pack in &damage.corrupt_packs {
             match self.run(Effort::Bulk, &["repair", "packs", &pack.to_string()]).await {
-                // restic 0.14 cannot salvage a pack.
+                // restic 0.14 has no `repair packs` command, so quarantine the whole pack file instead.
                 Err(Error::Failed(why)) if why.contains("unknown command") => {
                     self.quarantine(self.name.file(FileKind::Pack, *pack), relayed).await?
                 }
@@ -126,7 +127,8 @@ impl Repository {
         self.run(Effort::Bulk, &["rebuild-index", "--quiet", "--no-cache"]).await.map(drop)
     }
 
-    /// Builds the index from the headers of all packs. A repository needs this after its deleted files were revived.
+    /// Rebuilds restic's index from the headers of all pack files. This is needed after a repository's
+    /// deleted files were undeleted.
     pub async fn rebuild_index(&self) -> Result<()> {
         self.run(Effort::Metadata, &["rebuild-index", "--quiet", "--read-all-packs"]).await.map(drop)
     }
@@ -135,7 +137,7 @@ impl Repository {
     /// Reads only directories.
     pub async fn broken_snapshots(&self, snapshots: &[Digest]) -> Result<Vec<Digest>> {
         let (mut groups, mut broken) = (snapshots.chunks(IDS_MAX).collect::<Vec<_>>(), Vec::new());
-        // restic stops at the first missing blob and names no snapshot, so a group that fails is bisected.
+        // restic stops at the first missing blob without naming its snapshot, so bisect each set of snapshots that fails.
         while let Some(group) = groups.pop() {
             let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
             let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
@@ -159,8 +161,8 @@ impl Repository {
         Ok(broken)
     }
 
-    /// Hides a corrupt file from restic without destroying it, because most of a pack is usually intact. A bucket and a partner
-    /// retain a deleted file for the lock period.
+    /// Hides a corrupt file from restic without destroying it, because most of a pack is usually intact. In an S3
+    /// bucket or a partner city, deleting the file does that, because they retain deleted files for the lock period.
     async fn quarantine(&self, file: RepositoryFile, relayed: Option<&dyn Storage>) -> Result<()> {
         let (from, to) = (file.to_string(), format!("{}/damaged-{}", self.name, file.name));
         match &*self.target.access.backend {
@@ -185,7 +187,8 @@ impl Repository {
                 Some(why) => return Err(Error::from_messages(&why)),
                 None => self.remove_quarantined().await?,
             },
-            // The listing below fails if the whole target is missing.
+            // A missing repository has nothing to erase. If the whole target is missing instead, listing the
+            // snapshots below fails.
             Err(Error::Missing) => {}
             Err(error) => return Err(error),
         }
@@ -214,7 +217,8 @@ impl Repository {
     }
 }
 
-/// Parses the message of restic 0.14 or 0.18 about a wrong hash. A failed download is no proof of corruption.
+/// Returns the pack's id if this line of restic 0.14 or 0.18 reports a wrong hash. Failed downloads are
+/// ignored, because they do not imply corruption.
 fn corrupt_pack(line: &str) -> Option<Digest> {
     let newer = line.strip_prefix("pack ").filter(|rest| rest.contains("unexpected pack id"));
     line.strip_prefix("Pack ID does not match, want ").or(newer)?.get(..64)?.parse().ok()

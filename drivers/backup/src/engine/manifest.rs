@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub const SEGMENT_BYTES: u64 = 4 << 20;
 /// Number of segments in one GiB, which is what one directory holds.
 pub(super) const SEGMENTS_PER_GIB: u64 = (1 << 30) / SEGMENT_BYTES;
-/// Maximum number of segments. An index has eight digits in a file name.
+/// Maximum number of segments of a volume, because a segment's file name has eight digits for its index.
 const SEGMENTS_MAX: u64 = 100_000_000;
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const VERSION: u32 = 1;
@@ -30,11 +30,12 @@ pub struct VolumeMap {
     /// The segments with data, in ascending order. All others are zeros. A segment whose digest is unchanged
     /// is not read again.
     pub segments: Vec<Part>,
-    /// The caller's digests of larger parts, by which it finds the changed segments for the next backup.
+    /// Digests of regions, which each span many segments. At the next backup, the caller compares them to
+    /// find the changed segments.
     pub regions: Vec<Part>,
 }
 
-/// A segment or a region. It is written as `INDEX-DIGEST`.
+/// The index and digest of a segment of a volume, or of a larger region. It is serialized as `INDEX-DIGEST`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     pub index: u64,

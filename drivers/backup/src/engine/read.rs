@@ -50,7 +50,7 @@ pub struct Reader {
 }
 
 struct Mount {
-    /// The process is not reaped before it is dropped, so its pid cannot be reused.
+    /// The `restic mount` process. It is not reaped before it is dropped, so its pid cannot be reused.
     process: Mutex<Process>,
     pid: u32,
     /// Directory with one subdirectory per snapshot.
@@ -162,7 +162,7 @@ impl Reader {
         if let Ok(value) = mount.run(snapshot, first).await? {
             return Ok(value);
         }
-        // A new restic starts only if the repository is present.
+        // Retry with a new restic process. If the repository itself is gone, its start fails with that error.
         let mount = self.replace(mount).await?;
         mount.run(snapshot, work).await?.map_err(|error| {
             let messages = lock(&mount.process).messages();
@@ -184,7 +184,8 @@ impl Reader {
     }
 }
 
-/// Lists the directory, because a lookup also fails with ENOENT when restic has died.
+/// Whether a snapshot has a manifest. It lists the directory instead of looking the file up, because a lookup
+/// also fails with ENOENT when restic has died.
 fn has_manifest(root: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(root)? {
         if entry?.file_name() == MANIFEST {

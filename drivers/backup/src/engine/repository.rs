@@ -18,8 +18,9 @@ use crate::{
     restic::{self, Priority},
 };
 
-/// Makes restic reach an existing folder through a descriptor. After an unmount, it would otherwise recreate its directories in the
-/// empty mount point, and save the snapshot there. A child opens the folder, because a share can hang.
+/// Shell code that makes restic access an existing backup folder through a file descriptor. After an unmount,
+/// restic would otherwise recreate its directories in the empty mount point, and save the snapshot there. The
+/// shell opens the folder instead of `scpd`, because a network share can hang.
 const PIN_FOLDER: &str = r#"{ command exec 9<"${RESTIC_REPOSITORY#local:}"; } 2>/dev/null &&
 RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
 
@@ -28,10 +29,10 @@ RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
 pub struct Repository {
     pub(super) target: Target,
     pub(super) name: RepositoryName,
-    /// The repository's path, relative to the location.
+    /// The repository's path, relative to the backup target's location.
     pub(super) path: String,
     pub(super) password: String,
-    /// The key that the password opens.
+    /// The id of the restic key that the password opens, so that restic need not try all keys.
     pub(super) key_hint: Option<String>,
 }
 
@@ -93,7 +94,8 @@ pub(super) enum Intent {
 }
 
 impl Repository {
-    /// An existing repository outside any target, for saving and reading only. A save never creates it, because no target has this id.
+    /// Refers to an existing repository in a folder that is not a backup target, for saving and reading only.
+    /// A save never creates the repository, because the placeholder target id matches no location.
     pub(crate) fn in_folder(
         folder: &str,
         path: &str,
@@ -139,7 +141,8 @@ impl Repository {
         }
     }
 
-    /// Runs restic once to read directories. Fails with [`Error::Damaged`] as soon as a pack of a present repository is missing.
+    /// Runs a restic command that reads snapshots' directories, without a retry. Fails with
+    /// [`Error::Damaged`] as soon as a pack file is missing although the repository exists.
     pub(super) async fn inspect(&self, arguments: &[&str]) -> Result<Exit> {
         let mut process =
             Process::start(self.command(Priority::Normal, &[], arguments), &self.target.access)?;
@@ -172,7 +175,8 @@ impl Repository {
         Box::pin(self.attempt(Effort::Metadata, &["unlock"])).await?.success().map(drop)
     }
 
-    /// Removes all locks, for a caller that knows their servers to be destroyed. A prune that still runs can then lose data.
+    /// Removes all of restic's locks. The caller must know that the servers that took them are destroyed,
+    /// because a prune that is still running could lose data.
     pub async fn break_locks(&self) -> Result<()> {
         self.run(Effort::Metadata, &["unlock", "--remove-all"]).await.map(drop)
     }
@@ -186,7 +190,8 @@ impl Repository {
         Ok(parse::<Config>(&self.run(Effort::Quick, arguments).await?.output)?.id)
     }
 
-    /// Fails unless it is certain that a repository which restic did not find really does not exist.
+    /// Called when restic finds no repository. Fails if it may still exist: its folder is not mounted, or its
+    /// bucket retains it as deleted versions.
     pub(super) async fn explain_absence(&self) -> Result<()> {
         match &*self.target.access.backend {
             Backend::Folder(path) => Box::pin(folder::ensure_mounted(path)).await,
@@ -205,7 +210,7 @@ impl Repository {
         match self.id(Intent::Read).await {
             Err(Error::Missing) => {
                 self.explain_absence().await?;
-                // Every supported restic reads version 2.
+                // Use repository format 2, which every supported version of restic reads.
                 self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
             }
             found => found.map(drop),

@@ -22,7 +22,8 @@ use super::{
 };
 use crate::restic::{self, Priority, Summary};
 
-/// restic saved a snapshot, but reported errors. It also does so when it has stored data again that the parent had lost.
+/// restic's exit code when it saved a snapshot but reported errors. It also occurs when restic had to store
+/// data again that was missing from the parent snapshot.
 const EXIT_WITH_WARNINGS: i32 = 3;
 
 #[derive(Debug, Clone, Default)]
@@ -46,7 +47,8 @@ pub struct Saved {
 }
 
 impl Repository {
-    /// Creates the repository if the target lacks it; two servers must not do that concurrently. A lost parent is ignored.
+    /// Saves the tree as a snapshot. Creates the repository if the target lacks it; two servers must not do
+    /// that concurrently. A parent snapshot that is missing is ignored.
     pub async fn save(&self, tree: Tree, options: &SaveOptions) -> Result<Saved> {
         if let Some(tag) =
             options.tags.iter().find(|tag| tag.is_empty() || tag.contains(',') || tag.trim() != tag.as_str())
@@ -71,7 +73,8 @@ impl Repository {
         }
         for (volume, map) in &tree.manifest().volumes {
             let (path, map) = (self.map_path(*volume), map.clone());
-            // Without the cache, the next backup reads the manifest.
+            // Cache the volume's segment map. Errors are ignored, because the next backup can read the map
+            // from the snapshot's manifest.
             let _ = spawn_blocking(move || write_map(&path, &map)).await;
         }
         let read_bytes = options.read_bytes.load(Ordering::Relaxed).saturating_sub(before);
@@ -125,7 +128,8 @@ impl Repository {
         command.arg(parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={parent}")));
         command.args(options.tags.iter().map(|tag| format!("--tag={tag}"))).stdin(mount);
         restic::set_time(&mut command, options.time)?;
-        // Declared after the view, so restic is killed before its reads fail, also when this future is dropped.
+        // Declare the process after the FUSE view, so that it is dropped first. restic is then killed before
+        // its reads fail, even if this future is cancelled.
         let mut process = Process::start(command, &self.target.access)?;
         tokio::select! {
             biased;

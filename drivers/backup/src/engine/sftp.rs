@@ -37,7 +37,8 @@ pub(super) struct Sftp {
     path: String,
     config: MemoryFile,
     askpass: MemoryFile,
-    /// Files that must stay open, because the other two files contain their paths.
+    /// In-memory files with the host keys and the secret. They must stay open, because this struct's other
+    /// two files refer to them by path.
     _referenced: [MemoryFile; 2],
     _tunnel: Option<Loopback>,
 }
@@ -85,7 +86,7 @@ impl Sftp {
         Ok(Self { path, config, askpass, _referenced: [known, secret], _tunnel: tunnel })
     }
 
-    /// Returns the target's location in restic's syntax.
+    /// Adds the SFTP options to a restic command, and returns the target's location in restic's syntax.
     pub(super) fn configure(&self, restic: &mut Command) -> String {
         // ssh writes directly to restic's standard error, because restic may exit before it has relayed a message.
         restic.arg(format!(
@@ -104,7 +105,7 @@ impl Sftp {
     pub(super) async fn run(&self, line: &str) -> Result<String> {
         let batch = MemoryFile::new(&format!("@cd \"{}\"\n{line}", self.path))?;
         let mut sftp = Command::new("sftp");
-        // `-b` alone would disable passwords.
+        // Turn `BatchMode` off, because `-b` turns it on, which disables password authentication.
         sftp.args(["-o", "BatchMode=no", "-F", &self.config.path(), "-b", &batch.path(), "target"]);
         self.set_askpass(&mut sftp);
         run_tool(PACKAGE, &mut sftp).await
@@ -119,7 +120,7 @@ impl Sftp {
     }
 }
 
-/// Returns `None` if the host is reached without the outbound proxy.
+/// Opens a loopback port that leads to the host through the outbound proxy. Returns `None` if the host is reached directly.
 fn tunnel_to(host: &str, port: u16) -> std::io::Result<Option<Loopback>> {
     outbound::proxy()
         .filter(|it| it.serves(host))

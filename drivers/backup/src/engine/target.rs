@@ -36,12 +36,12 @@ pub struct SealedBlob {
 }
 
 impl Target {
-    /// A target that was prepared earlier, with its [`id`](Self::id) of that time.
+    /// Refers to an initialized backup target, given the [`id`](Self::id) that was recorded when it was prepared.
     pub fn new(access: Access, id: Digest) -> Self {
         Self { access, id }
     }
 
-    /// The target that is at a location now. Writes nothing.
+    /// Opens the backup target at a location, and reads its id from there. Writes nothing.
     pub async fn discover(access: Access) -> Result<Self> {
         let unknown = Self::new(access, Digest::default());
         let id = unknown.current_id(Intent::Read).await?;
@@ -56,7 +56,7 @@ impl Target {
         }
         let unknown = Self::new(access, Digest::default());
         let (city, recovery) = (unknown.city(city_password), unknown.recovery());
-        // `recovery` is created last, so an interrupted call can be repeated.
+        // The `recovery` repository marks a target as initialized. It is created last, so an interrupted call can be repeated.
         let id = match recovery.id(Intent::Read).await {
             Err(Error::Missing) => None,
             id => Some(id?),
@@ -111,7 +111,7 @@ impl Target {
         id
     }
 
-    /// Fails unless this target is at its location.
+    /// Checks that the location still holds the backup target with this id.
     pub(super) async fn confirm(&self, intent: Intent) -> Result<()> {
         if self.current_id(intent).await? == self.id { Ok(()) } else { Err(Error::Replaced) }
     }

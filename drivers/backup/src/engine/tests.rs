@@ -15,12 +15,12 @@ use super::{repository::Effort, *};
 
 const VOLUME: ResourceId = ResourceId::from_u128(5);
 const PROJECT: ProjectId = ProjectId::from_u128(9);
-/// The last segment starts at 2 TiB, and is short.
+/// Index of the test volume's last segment, which starts at 2 TiB and is shorter than the others.
 const LAST: u64 = 1 << 19;
 const SIZE: u64 = LAST * SEGMENT_BYTES + 512;
 const TIME: Timestamp = Timestamp(1_800_000_000_123);
 
-/// Each segment is filled with its digest.
+/// A fake volume in which each segment is filled with its digest from the map.
 struct Disk(VolumeMap);
 
 #[async_trait::async_trait]
@@ -34,7 +34,8 @@ fn filled(byte: u8, length: u64) -> Bytes {
     vec![byte; length as usize].into()
 }
 
-/// `version` changes one segment, and a file without changing its size.
+/// Builds a sample tree. Trees with different `version`s differ in one volume segment, and in one file's
+/// contents but not its size.
 fn sample(version: u8) -> Tree {
     let segments =
         [(0, 7), (300, u64::from(version)), (LAST, 9)].map(|(index, digest)| Part { index, digest });
@@ -50,7 +51,7 @@ fn sample(version: u8) -> Tree {
     tree
 }
 
-/// The piece `!` is an error.
+/// Adds a file that is streamed in these pieces. The piece `!` produces a read error.
 fn add_pieces(tree: &mut Tree, path: &str, size: u64, pieces: &'static [&'static str]) {
     let open = move || {
         let pieces = pieces
@@ -73,7 +74,7 @@ fn folder_access() -> (TempDir, Access) {
     (dir, Access::new(&location, &TargetCredentials::None, &workspace).unwrap())
 }
 
-/// Only the repository `city`, because each `restic init` takes seconds.
+/// Creates only the `city` repository instead of a whole target, because each `restic init` takes seconds.
 async fn lone_repository() -> (TempDir, Repository) {
     let (dir, access) = folder_access();
     let city = Target::new(access, Digest::default()).city("secret");
@@ -164,7 +165,7 @@ async fn the_backup_after_a_repair_stores_damaged_data_again() {
     fs::write(&pack, contents).unwrap();
     assert!(city.open(first).await.unwrap().read_file("noise").await.is_err());
 
-    // restic assigns a pack to a part by its first byte.
+    // Check the data subset with the damaged pack. restic assigns packs to subsets by the first byte of their id.
     let id: Digest = pack.file_name().unwrap().to_str().unwrap().parse().unwrap();
     let damage = city.check(id.0[0].into()).await.unwrap().expect("the pack is read");
     assert!(damage.corrupt_packs.contains(&id), "{damage:?}");

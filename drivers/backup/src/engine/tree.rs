@@ -19,7 +19,8 @@ use super::{
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 type Open = Box<dyn Fn() -> ByteStream + Send + Sync>;
 
-/// A volume whose contents do not change during the backup. It charges the server's background budget itself.
+/// A volume whose contents do not change during the backup. The implementation must charge its reads to the
+/// server's budget for background I/O.
 #[async_trait]
 pub trait VolumeSource: Send + Sync {
     /// Returns exactly `length` bytes. Each call reads one segment, and several calls run concurrently.
@@ -47,7 +48,8 @@ pub(super) struct Stat {
     pub(super) modified: Duration,
 }
 
-/// A file or directory: the index of a node, and for a part of a volume also the number of that part.
+/// Identifies a file or directory by the index of its tree node. An entry within a volume also has the number
+/// of its segment or subdirectory.
 #[derive(Clone, Copy)]
 pub(super) enum Entry {
     Node(usize),
@@ -151,7 +153,7 @@ impl Tree {
         &self.nodes[at]
     }
 
-    /// Returns `None` for a directory.
+    /// Returns a file's metadata, or `None` for a directory.
     pub(super) fn stat(&self, entry: Entry) -> Option<Stat> {
         match (self.node(entry), entry) {
             (Node::File { stat, .. }, _) => Some(*stat),
@@ -205,7 +207,7 @@ impl Tree {
         }
     }
 
-    /// Returns `None` for a directory.
+    /// Returns a file's contents, or `None` for a directory.
     pub(super) fn contents(&self, entry: Entry) -> Option<Contents> {
         match (self.node(entry), entry) {
             (Node::File { path, stat, open }, _) => {

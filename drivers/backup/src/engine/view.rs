@@ -39,7 +39,8 @@ use super::{
     tree::{Contents, Entry},
 };
 
-/// Runs a program in the mount that is its standard input. `PWD` gives the directory the absolute name that restic requires.
+/// Command prefix that runs a program in the mount whose descriptor is passed as standard input. `PWD` gives
+/// that directory the absolute path that restic requires.
 pub(super) const ENTER: &[&str] = &["env", "-C", "/proc/self/fd/0", "PWD=/proc/self/cwd"];
 /// A long cache lifetime is safe, because the tree never changes.
 pub(super) const TTL: Duration = Duration::from_secs(24 * 3600);
@@ -55,7 +56,8 @@ pub(super) struct View {
     tree: Arc<Tree>,
     opened: mpsc::Receiver<OpenFile>,
     tasks: JoinSet<Result<(), (Error, Box<OpenFile>)>>,
-    /// Keeps the reads of a failed file unanswered.
+    /// Files whose source has failed. They are held so that their reads stay unanswered, and restic is killed
+    /// before it sees an error.
     failed: Vec<OpenFile>,
 }
 
@@ -87,7 +89,7 @@ pub(super) fn mount_detached(
     options.iter().try_for_each(|option| fsconfig_set_flag(&context, *option))?;
     fsconfig_create(&context)?;
     let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
-    // If the FUSE session fails, the reader gets errors too.
+    // The thread's result is not checked, because a failed FUSE session causes errors in the program that reads the mount.
     std::thread::Builder::new()
         .name("backup-view".into())
         .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
@@ -115,7 +117,7 @@ pub(super) fn attributes(ino: u64, kind: FileType, size: u64, time: SystemTime) 
 }
 
 impl View {
-    /// Also returns the mount.
+    /// Mounts the tree. Returns the view, and the mount's file descriptor.
     pub(super) fn mount(tree: Arc<Tree>) -> io::Result<(Self, OwnedFd)> {
         let (sender, opened) = mpsc::channel(QUEUE_MAX);
         let server = Server { tree: tree.clone(), opened: sender, handles: HashMap::new(), last_handle: 0 };
@@ -157,8 +159,8 @@ impl OpenFile {
     }
 
     async fn answer_reads(&mut self, contents: &mut Contents, read_bytes: &AtomicU64) -> io::Result<()> {
-        // restic opens its next file while it still reads two others. Prefetch a segment, but open a stream
-        // only at its first read, because it could idle for hours.
+        // restic opens its next file while it still reads two others, which can take hours. Prefetch a volume
+        // segment, but open any other source only at its first read, so that it does not sit idle.
         if !matches!(self.entry, Entry::Segment(..)) {
             let Some(read) = self.reads.recv().await else { return Ok(()) };
             self.first = Some(read);
@@ -185,7 +187,8 @@ impl OpenFile {
     }
 }
 
-/// Returns the next piece, which is empty only at the end of a source that has its declared size.
+/// Reads the next chunk of a file's source. An empty chunk means the end of the file; a source that does not
+/// have its declared size is an error.
 async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes> {
     let size = contents.size;
     loop {
@@ -204,8 +207,8 @@ async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes>
     }
 }
 
-/// Computes an inode number. The low half is the node, and the high half the part of a volume. restic stores
-/// inode numbers, so those of segments must not depend on other segments.
+/// Computes an inode number. Its low 32 bits identify the tree node, and its high 32 bits the entry within a
+/// volume. restic stores inode numbers, so that of a segment must not depend on which other segments exist.
 fn inode(entry: Entry) -> u64 {
     let (at, part) = match entry {
         Entry::Node(at) => (at, 0),
@@ -281,7 +284,7 @@ impl Filesystem for Server {
         _: Option<u64>,
         reply: ReplyData,
     ) {
-        // A reply that is dropped reports EIO.
+        // If the read cannot be passed on, its reply is dropped, which reports EIO to restic.
         if let Some(file) = self.handles.get(&handle) {
             let _ = file.blocking_send(Read { offset: offset as u64, length: size as usize, reply });
         }

@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// Parts in flight per file. restic transfers several files at a time, which together fill the link.
+/// Maximum number of concurrent requests for the parts of one file. It is small, because restic transfers
+/// several files at a time, which together saturate the link.
 const IN_FLIGHT_PER_FILE: usize = 2;
 const PART_BYTES: u64 = CHUNK_BYTES as u64;
 
@@ -40,17 +41,18 @@ pub struct PartnerStorage {
 }
 
 impl PartnerStorage {
-    /// With [`View::History`], the storage is read-only.
+    /// Creates a client for the repositories that a partner city hosts. With [`View::History`], it is read-only.
     pub fn new(partner: Arc<dyn Partner>, view: View) -> Self {
         Self { partner, view, window: Arc::new(Semaphore::new(IN_FLIGHT)) }
     }
 
-    /// Sets how long deleted files stay. It must precede the first write, and fails if the partner cannot host this target.
+    /// Sets how long the partner retains deleted files. Must be called before the first write. Fails if the
+    /// partner cannot host this backup target.
     pub async fn set_lock_period(&self, seconds: u64) -> Result<()> {
         self.clone().change(RepositoryRequest::SetLockPeriod { seconds }).await
     }
 
-    /// Makes the deleted files of a repository current again.
+    /// Undeletes the files of a repository that the partner still retains.
     pub async fn revive(&self, repository: RepositoryName) -> Result<()> {
         self.clone().change(RepositoryRequest::Revive(repository)).await
     }

@@ -21,7 +21,8 @@ const EARLIER_PERIODS_MAX: usize = 32;
 /// repository.
 const EXPIRED: &str = "expired";
 
-/// The lock periods of a hosted target. **This is a stored format.**
+/// The lock periods of a backup target hosted for a partner city: how long its deleted files are retained.
+/// **This is a stored format.**
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Retention {
     lock_s: u64,
@@ -91,7 +92,8 @@ impl Expiry<'_> {
         for repository in projects.chain([RepositoryName::City, RepositoryName::Recovery]) {
             let dir = self.root.join(repository.to_string());
             self.remove_files(&dir, &retention)?;
-            // The city's repository cannot be opened without the recovery repository, which is rarely used.
+            // Keep the recovery repository as long as the city repository exists. It is rarely used and so
+            // looks idle, but the city repository cannot be opened without it.
             if repository == RepositoryName::Recovery
                 && self.root.join(RepositoryName::City.to_string()).try_exists()?
             {
@@ -127,7 +129,8 @@ impl Expiry<'_> {
         Ok(())
     }
 
-    /// Checks the age again under the store's mutex, because a request may have revived or used the file.
+    /// Runs an expiry step if the file is old enough. The age is checked again under the store's mutex,
+    /// because a request may have undeleted or used the file meanwhile.
     fn when_older(
         &self,
         path: &Path,

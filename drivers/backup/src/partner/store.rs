@@ -43,7 +43,7 @@ pub(super) const USED: &str = "used";
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// Files per page. Each entry can cost a disk seek, and the page must be complete within the link's timeout.
 pub(super) const PAGE_FILES: usize = 1000;
-/// Number of a repository's locks that are accepted beyond the quota.
+/// Number of restic lock files per repository that are accepted even when the quota is used up.
 const EXEMPT_LOCKS_MAX: usize = 32;
 
 /// One city's repositories, for the duration of a request.
@@ -93,7 +93,7 @@ impl<'a> HostedTarget<'a> {
         self.dir(file.repository).join(area).join(file.path_in_repository().replace('/', "-"))
     }
 
-    /// Returns `None` if the file is not in the view.
+    /// Returns a file's listing entry, or `None` if `view` does not include the file.
     fn entry(&self, file: RepositoryFile, view: View) -> io::Result<Option<FileEntry>> {
         let Some(metadata) = found(fs::metadata(self.path(file)))? else { return Ok(None) };
         let stored_at = modified(&metadata)?;
@@ -149,7 +149,8 @@ impl<'a> HostedTarget<'a> {
         let Some((opened, FileEntry { size, .. })) = opened.zip(self.entry(file, view)?) else {
             return Ok(RepositoryReply::Missing);
         };
-        // restic reads the config whenever it opens a repository. A disk that has become read-only must still serve restores.
+        // Record a use of the repository when its config is read, which restic does whenever it opens one.
+        // Only log a failure, because a disk that has become read-only must still serve restores.
         if file.kind == FileKind::Config
             && let Err(error) = self.change(|used| self.record_use(file.repository, used))
         {

@@ -56,7 +56,7 @@ impl Partner for Host {
 }
 
 impl Host {
-    /// The lock period is 100 s.
+    /// Starts a hosting city that retains deleted files for 100 s, and returns it with a client.
     async fn start() -> (Arc<Self>, PartnerStorage) {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::new(dir.path().join("vaults"));
@@ -68,7 +68,7 @@ impl Host {
         (host, storage)
     }
 
-    /// Runs the expiry, and compares the quota's counter with the disk.
+    /// Advances the clock, removes expired files, and checks that the usage counted for the quota matches the disk.
     fn advance_to(&self, seconds: u64) {
         let now = Timestamp(seconds * 1000);
         self.limits.lock().unwrap().now = now;
@@ -100,7 +100,7 @@ async fn a_pruned_backup_is_recovered_and_restores_from_a_full_vault() {
     let relay = Relay::start(Arc::new(storage.clone())).await.unwrap();
     let (restic, data) = (Restic::through(&relay), random_bytes(4 << 20));
     restic.run("init").await;
-    // The first backup has expired when the second one is recovered.
+    // Create and delete two backups 60 s apart, so that only the first has expired at the time of the recovery.
     for seconds in [0, 60] {
         host.advance_to(seconds);
         restic.back_up(&data).await;

@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// prunes move a given backup's data.
 const RESTARTS_MAX: u32 = 3;
 
-/// The file of one snapshot.
+/// Reads the volume image of one snapshot with `restic dump`.
 pub(super) struct Dump {
     pub(super) repository: Repository,
     pub(super) snapshot: String,

@@ -12,7 +12,7 @@ const SCHEDULE: ResourceId = ResourceId::from_u128(1);
 const KEY: &str = "the city's key";
 const HOUR_MS: u64 = 3_600_000;
 
-/// Has data in its second segment only.
+/// A fake volume that has data only in its second segment.
 struct Disk(Bytes);
 
 #[async_trait::async_trait]
@@ -104,7 +104,7 @@ async fn a_folder_of_release_0_3_is_read_takes_new_backups_and_expires_both_kind
     let read = collect(repository.read(&workspace, &new)).await.expect("reads");
     assert!(read == [vec![0; data.len()], data.to_vec(), vec![0; 512]].concat());
 
-    // A backup that reuses a damaged pack does not count.
+    // Damage a pack file. A new backup that reuses its data must not count as successful.
     let pack = packs(&repository).into_iter().max_by_key(|it| fs::metadata(it).expect("is a file").len());
     let pack = pack.expect("there is a pack");
     let mut damaged = fs::read(&pack).expect("reads");
@@ -140,7 +140,8 @@ async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
     assert_eq!(keys::derive(city, "a passphrase"), keys::derive(city, "a passphrase"));
     assert_ne!(keys::derive(city, "a passphrase"), keys::derive(city, "another one"));
 
-    // Keys of other passwords, cheap to try. With so many, restic's first twenty are unlikely to include ours.
+    // Add many keys for other passwords, with a low scrypt cost. restic tries only twenty keys, so it is
+    // unlikely to find the right one without a hint.
     let sample = fs::read_dir(&keys).expect("lists").flatten().next().expect("has keys").path();
     let mut other: serde_json::Value =
         serde_json::from_slice(&fs::read(sample).expect("reads")).expect("is JSON");
@@ -173,7 +174,8 @@ async fn the_restore_of_an_image_continues_when_a_prune_moves_its_data() {
     let first = contents.next().await.expect("a first piece").expect("reads");
     repository.run(&["forget", &all[1].id.to_string()]).await.expect("forgets");
     repository.run(&["prune", "--max-unused", "0"]).await.expect("prunes");
-    // restic retries a missing file for most of a minute, but rejects a wrong one immediately.
+    // Replace the pruned packs with files of zeros to save time: restic retries a missing file for most of a
+    // minute, but rejects a corrupt one immediately.
     for pack in packs.iter().filter(|pack| !pack.exists()) {
         fs::File::create(pack).and_then(|file| file.set_len(16 << 20)).expect("writes");
     }

@@ -23,7 +23,7 @@ impl Repository {
         engine::Repository::in_folder(&self.folder, NAME, &self.key, hint, workspace)
     }
 
-    /// The backup whose unchanged segments the next one reuses.
+    /// The snapshot whose unchanged segments the backup `next` reuses; `None` if the entire volume must be read.
     pub async fn parent(&self, next: &SavedVolume) -> Result<Option<Digest>> {
         let mut all = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
         all.retain(|it| it.image_name().is_none() && it.time.0 / REREAD_MS == next.at.0 / REREAD_MS);

@@ -67,7 +67,8 @@ pub trait Storage: Send + Sync {
     async fn delete(&self, file: RepositoryFile) -> Result<()>;
 }
 
-/// A read-only storage's response to a change. It discards locks, so that restic works without `--no-lock`.
+/// Handles a write or delete on a read-only storage. It fails except for restic's lock files, whose changes
+/// are ignored so that restic works without `--no-lock`.
 pub(crate) fn read_only(file: RepositoryFile) -> Result<()> {
     if file.kind == FileKind::Lock {
         Ok(())
@@ -141,7 +142,7 @@ async fn accept(listener: TcpListener, handler: Handler) {
 }
 
 async fn serve(stream: TcpStream, handler: Handler) {
-    // A failure only adds latency.
+    // Ignore the error: without `TCP_NODELAY` the connection is only slower.
     let _ = stream.set_nodelay(true);
     let service = service_fn(move |request| {
         let handler = handler.clone();

@@ -45,7 +45,8 @@ impl Resource {
 #[derive(Clone)]
 pub(super) struct Handler {
     storage: Arc<dyn Storage>,
-    /// The SHA-256 of the expected header, so that the time of a comparison reveals nothing.
+    /// The SHA-256 of the expected `Authorization` header. Comparing hashes keeps the comparison's timing
+    /// from revealing the password.
     authorization: [u8; 32],
     transfers: Arc<Semaphore>,
     error: watch::Sender<Option<VaultError>>,
@@ -168,7 +169,7 @@ impl Handler {
         })
     }
 
-    /// The body holds the permit until it is sent. An error in it closes the connection.
+    /// Builds a response body that holds the transfer slot until it is sent. An error in `chunks` closes the connection.
     fn body(&self, chunks: Chunks, permit: Option<OwnedSemaphorePermit>) -> Body {
         let handler = self.clone();
         Body::from_stream(chunks.inspect_err(move |error| {

@@ -9,7 +9,7 @@ use super::Relay;
 pub const ACCESS_KEY: &str = "tester";
 pub const SECRET_KEY: &str = "secret-of-the-test";
 
-/// The target, in restic's notation.
+/// Runs restic on one backup target. The field is the target's location in restic's syntax.
 pub struct Restic(pub String);
 
 impl Restic {

@@ -83,7 +83,7 @@ pub fn timestamp<'de, D: Deserializer<'de>>(text: D) -> Result<Timestamp, D::Err
 /// The last message of `restic backup --json`.
 #[derive(Deserialize)]
 pub struct Summary {
-    /// restic 0.14 prints only the first eight digits.
+    /// The new snapshot's id. restic 0.14 prints only its first eight digits.
     pub snapshot_id: String,
     pub data_added: u64,
 }

@@ -20,7 +20,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Waits for `work` as long as the process `pid` makes progress. Without a process, `work` has [`STALL_MAX`].
+    /// Waits for `work` as long as the process `pid` makes progress. Without a `pid`, it times out after [`STALL_MAX`].
     pub async fn watch<T>(&self, pid: Option<u32>, work: impl Future<Output = T>) -> Result<T, Stalled> {
         let work = pin!(work);
         tokio::select! {

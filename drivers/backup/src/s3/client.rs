@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Delays between retries. S3 servers reject requests under load, and expect a retry.
 const RETRY_PAUSES_MS: [u64; 3] = [200, 1000, 4000];
-/// The clock skew that S3 tolerates.
+/// How long a request's signature is valid. It equals the clock skew that S3 tolerates.
 const SIGNATURE_VALID_S: u64 = 900;
 /// Maximum size of a response body. A page of 1,000 objects with the longest keys is smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -40,7 +40,7 @@ pub(super) struct Request {
     action: &'static str,
     method: Method,
     file: Option<RepositoryFile>,
-    /// The signature needs parameters and headers sorted.
+    /// Query parameters. Like the headers they are sorted, because the S3 signature requires that.
     query: BTreeMap<&'static str, String>,
     headers: BTreeMap<&'static str, String>,
     body: String,
@@ -58,7 +58,7 @@ impl Request {
         }
     }
 
-    /// An empty id selects the current version.
+    /// Addresses the request to one version of a file's object. An empty `version_id` selects the current version.
     pub(super) fn object(self, file: RepositoryFile, version_id: &str) -> Self {
         let request = Self { file: Some(file), ..self };
         if version_id.is_empty() { request } else { request.query("versionId", version_id) }
@@ -131,7 +131,7 @@ impl Bucket {
         Ok(self.send_unless(request, &[]).await?.expect("no error code is expected"))
     }
 
-    /// Returns `None` if the server returned one of the expected error codes.
+    /// Sends a request. Returns `None` instead of an error if the server responds with one of the `expected` error codes.
     pub(super) async fn send_unless(&self, request: Request, expected: &[&str]) -> Result<Option<Response>> {
         for pause_ms in RETRY_PAUSES_MS {
             match self.attempt(&request, expected).await {

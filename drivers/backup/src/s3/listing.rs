@@ -86,7 +86,8 @@ struct Pager {
     prefix: String,
     /// The parameters that select the next page, or `None` after the last page.
     cursor: Option<Vec<(&'static str, String)>>,
-    /// Objects by key. Between pages, it holds the last object, whose versions may continue.
+    /// The listed objects by key. A page's last object stays here until the next page is read, which may have
+    /// more of its versions.
     objects: BTreeMap<String, Object>,
 }
 

@@ -17,9 +17,9 @@ use crate::{
     vault::{VaultError, failed},
 };
 
-/// Locks exceed the retention by this much, so that they rarely need an extension.
+/// S3 object locks are set for this much longer than the retention period, so that they rarely need an extension.
 pub const LOCK_EXTRA_S: u64 = 10 * DAY_S;
-/// Locks are extended when they exceed the retention by less than this.
+/// S3 object locks are extended when their remaining time exceeds the retention period by less than this.
 const EXTEND_BELOW_S: u64 = DAY_S;
 /// Maximum duration of an upload. S3 may date an object at the start of its upload, so it can appear older
 /// than a listing that did not include it.
@@ -29,7 +29,7 @@ const UPLOAD_MS_MAX: u64 = 30 * 60 * 1000;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Protection {
     pub listed_at: Timestamp,
-    /// Every object that was current at `listed_at` is locked at least until then.
+    /// Every object that was current at `listed_at` is locked at least until this time.
     pub until: Timestamp,
 }
 
@@ -42,8 +42,9 @@ struct Retention {
 }
 
 impl Bucket {
-    /// Ensures that all current files, except restic's locks, are locked for at least `keep_s`. It lists the target, and sends one
-    /// request for each object that is new since `previous`; every nine days, one for each object.
+    /// Ensures that all current files, except restic's lock files, have an S3 object lock for at least
+    /// `keep_s`. It lists the target, and sends one request for each object that is new since `previous`.
+    /// Every nine days it extends the locks of all objects.
     pub async fn protect(&self, keep_s: u64, previous: Protection) -> Result<Protection> {
         let status = self.status().await?;
         status.require_lock()?;
@@ -132,8 +133,8 @@ impl Bucket {
         if now.since_ms(deleted_at) / 1000 < wait_s {
             return Ok(true);
         }
-        // Remove the original after its replacements, and the markers last, so that an interruption exposes
-        // no version.
+        // Remove the versions from newest to oldest, and the delete markers last, so that an interruption
+        // does not make the object reappear.
         for version in object.versions.iter().chain(&object.markers) {
             if let Err(error) = self.delete_version(object.file, version).await {
                 // The deletion may have failed because a lock from an earlier, longer retention period still

@@ -28,16 +28,17 @@ impl Bucket {
         Arc::new(History { bucket: self.clone(), to })
     }
 
-    /// Whether the repository's config was deleted or replaced. restic must then not write there: the files of a new repository would
-    /// mix with the hidden ones, and recovery would choose the old config.
+    /// Whether the repository's config was deleted or overwritten. restic must then not write there: the files of a new
+    /// repository would mix with the retained versions of the old one, and recovery would choose the old config.
     pub async fn needs_revival(&self, repository: RepositoryName) -> Result<bool> {
         let Some(config) = self.object(repository.config()).await? else { return Ok(false) };
         let is_hidden = config.original().is_some() && config.deleted_at().is_some();
         Ok(is_hidden || self.is_overwritten(&config).await?)
     }
 
-    /// Makes the originals of a repository's files current again. It destroys no version, and can be repeated. The next
-    /// [`Self::protect`] must start from the default, because revived files keep their dates.
+    /// Makes the original versions of a repository's deleted or overwritten files current again. It destroys
+    /// no version, and can be repeated. The next [`Self::protect`] must be given the default `Protection`,
+    /// because these files keep their dates and would not count as new.
     pub async fn revive(&self, repository: RepositoryName) -> Result<()> {
         let objects = self.objects(&format!("{repository}/"), Scope::AllVersions);
         objects.try_for_each_concurrent(REQUESTS_IN_FLIGHT, |object| self.revive_object(object)).await

@@ -25,7 +25,7 @@ pub struct BucketStatus {
     pub now: Timestamp,
 }
 
-/// The lock that the bucket gives every new object. A target does not need one.
+/// The object lock that the bucket gives every new object by default. A backup target does not need such a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct DefaultRetention {
@@ -81,7 +81,7 @@ impl BucketStatus {
 }
 
 impl Bucket {
-    /// Returns `None` if the bucket does not exist.
+    /// Reads the bucket's settings. Returns `None` if the bucket does not exist.
     pub async fn inspect(&self) -> Result<Option<BucketStatus>> {
         let request = Request::new(Method::Get, "GetBucketVersioning").query("versioning", "");
         let Some(response) = self.send_unless(request, &["NoSuchBucket"]).await? else { return Ok(None) };

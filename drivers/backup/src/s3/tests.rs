@@ -92,7 +92,8 @@ async fn locked_backups_survive_an_administrator_who_deletes_everything() {
 
     bucket.protect(1, second).await.unwrap();
     restic.run("forget --prune latest").await;
-    // This backup is never locked, so its index will name destroyed packs for the same blobs.
+    // Back up the same data again without an object lock. `vandalise` then destroys the new packs, and leaves
+    // an index that still refers to them.
     restic.back_up(&data).await;
     vandalise(&bucket).await;
     assert!(bucket.needs_revival(City).await.unwrap());
@@ -107,7 +108,8 @@ async fn locked_backups_survive_an_administrator_who_deletes_everything() {
     restic.back_up(b"new").await;
     restic.run("check --read-data").await;
 
-    // Both snapshots stay for their retention. Without one, only the locked snapshot stays.
+    // Forget both snapshots. Their files must stay during the retention period; with a retention of zero,
+    // only the one with an object lock stays.
     for _ in 0..2 {
         restic.run("forget latest").await;
     }

@@ -35,7 +35,7 @@ pub trait Partner: Send + Sync {
     async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError>;
 }
 
-/// Reads or writes one object in one generation.
+/// A session for one backed-up object, such as a volume, in one generation of a vault: the files that expire at the same time.
 #[derive(Clone)]
 pub struct Session {
     pub partner: Arc<dyn Partner>,

@@ -31,12 +31,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// Block size for accounting. Files and directories count in whole blocks, so that many small ones cannot
 /// fill the disk within the quota.
 pub(crate) const BLOCK_BYTES: u64 = 4096;
-/// Free space reserved for the server's own city.
+/// Free disk space that partners' backups must leave for the hosting city's own use.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// Tolerated skew between the clocks of two cities.
 const CLOCKS_MS: u64 = 10 * 60 * 1000;
 
-/// The limits that the partner's administrator has set, and the partner's time.
+/// The limits that the hosting city's administrator has set for a vault, and the current time by that city's clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub quota_bytes: u64,
@@ -122,7 +122,8 @@ impl Store {
         if until <= limits.now {
             return Err(refused("the retention of this backup has ended before it was complete"));
         }
-        // A generation lasts 1.5 times the retention period.
+        // Accept an expiry time of up to 1.5 times the maximum retention period from now, because a
+        // generation of backups is stored for that long.
         if until.since_ms(limits.now) > limits.keep_s_max * 1500 + CLOCKS_MS {
             return Err(refused(format!("it keeps backups for at most {} s", limits.keep_s_max)));
         }
@@ -215,7 +216,7 @@ impl Store {
         })
     }
 
-    /// The generations whose retention has ended.
+    /// The directories of the backup generations whose retention has ended.
     pub fn expired(&self, now: Timestamp) -> io::Result<Vec<PathBuf>> {
         let mut expired = Vec::new();
         for city in names(&self.root)? {
@@ -246,7 +247,7 @@ fn write(path: &Path, new_dirs: &[&Path], bytes: &[u8]) -> io::Result<()> {
     })
 }
 
-/// Returns `None` if the file is missing, or does not match its checksum.
+/// Reads a stored file. Returns `None` if it is missing, or does not match its checksum.
 fn read(path: &Path) -> io::Result<Option<Bytes>> {
     let mut bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -338,7 +339,8 @@ mod tests {
         for bytes in [&b"first"[..], b"second", b""] {
             assert_eq!(rig.put(RECORD.piece(0), bytes), Ok(VaultReply::Stored));
         }
-        // The same name with an earlier date is another file.
+        // A piece with the same name and an earlier expiry time is a separate file, so it cannot shorten the
+        // original's retention.
         rig.put(Piece { until: Timestamp(2000), ..RECORD.piece(0) }, b"third").expect("it is stored");
         rig.store.remove_expired(Timestamp(UNTIL.0 - 1)).expect("it is removed");
         assert_eq!(rig.first_piece(), Ok(VaultReply::Piece(Bytes::from_static(b"first"))));

@@ -64,8 +64,8 @@ pub(super) async fn store_log(
     }
 }
 
-/// Rounds a size up in steps of 64 MiB or an eighth. Each change of the result costs a Raft entry, and the
-/// slack leaves space for the next files.
+/// Rounds the backups' size up, in steps of 64 MiB or about an eighth of the size. The steps are coarse
+/// because each change of the result costs a Raft entry, and the slack leaves space for the next files.
 fn rounded_mib(bytes: u64) -> u64 {
     let mib = bytes.div_ceil(1 << 20);
     mib.next_multiple_of((mib.next_power_of_two() / 8).max(64))
@@ -91,8 +91,8 @@ impl Keeping {
         }
     }
 
-    /// Archives the closed log files, and returns the time of the checkpoint. `start` is the log position at
-    /// the first call; no full backup by this task starts earlier.
+    /// Archives the closed WAL or binlog files, and stores a checkpoint: a record that everything committed before its time is
+    /// archived. Returns that time. `start` is the log position at the first call; no full backup by this task starts earlier.
     pub(super) async fn archive(&self, start: &mut Option<u64>) -> io::Result<Timestamp> {
         let (id, started_at) = (self.site.database, now());
         let ClosedLogs { logs, end } = self.engine.close_logs().await?;
@@ -106,7 +106,7 @@ impl Keeping {
         Self::put_everywhere(&holders, |place| self.put_name(place, &checkpoint)).await?;
         catalog.names.insert(checkpoint);
         self.engine.retain_logs_after(end).await?;
-        // Servers that are not allowed to hold the backups still count until their copies are removed.
+        // Also report the servers that are barred from holding the backups, until their copies are removed.
         let barred = self.vaults.barred(id).await?;
         let full = catalog.newest_full();
         let backup = Backup {

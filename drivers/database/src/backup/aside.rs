@@ -33,7 +33,7 @@ pub(crate) fn put_by(dir: &Path, left: &LeftOver) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Whether a folder has files waiting to be uploaded.
+/// Whether `dir` has logs with diverged transactions that are waiting to be uploaded.
 pub(crate) fn is_waiting(dir: &Path) -> bool {
     !files(dir).is_empty()
 }
@@ -44,7 +44,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, String)> {
     files.filter(|(_, name)| name != HALF).collect()
 }
 
-/// Uploads the files in a folder to the vaults that have a backup of the database.
+/// Uploads the diverged transactions in `dir` to the nodes that store a backup of the database.
 pub(crate) async fn bring(vaults: Vaults, id: ResourceId, keys: BackupKeys, dir: PathBuf) {
     while is_waiting(&dir) {
         if let Err(error) = try_to_bring(&vaults, id, keys, &dir).await {

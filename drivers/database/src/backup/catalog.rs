@@ -43,7 +43,7 @@ pub(super) fn is_empty(name: &str) -> bool {
     name.starts_with("done-") || name.starts_with("good-")
 }
 
-/// The engine's name for an archived log.
+/// Extracts the engine's own WAL or binlog file name from the name of an archived log.
 pub(super) fn file_of(name: &str) -> &str {
     name.splitn(4, '-').nth(3).unwrap_or_default()
 }
@@ -77,7 +77,8 @@ pub(super) struct Catalog {
 pub(super) struct Plan<'a> {
     pub(super) full: &'a str,
     pub(super) logs: Vec<&'a str>,
-    /// See [`Recovery`](super::source::Recovery).
+    /// A log position that is known to include everything to be restored, if there is one. See
+    /// [`Recovery`](super::source::Recovery).
     pub(super) complete_at: Option<u64>,
     /// The error to return if the engine finds that the logs end too early.
     pub(super) otherwise: Refusal,
@@ -92,7 +93,8 @@ pub(super) enum Refusal {
 }
 
 impl Catalog {
-    /// Restricts the catalog to the files of one period. Diverged transactions stay listed after an upgrade.
+    /// Restricts the catalog to the files of one backup period, such as the time since the last major
+    /// upgrade. Files with diverged transactions stay listed after an upgrade.
     #[must_use]
     pub(super) fn within(mut self, period: Period) -> Self {
         self.names.retain(|name| period.contains(time_of(name)) || name.starts_with("aside-"));
@@ -133,7 +135,8 @@ impl Catalog {
         self.of_kind("good-").next_back().map(time_of).unwrap_or_default()
     }
 
-    /// The latest diverged transactions, oldest first. Each set may have several files.
+    /// The most recent sets of diverged transactions (those that only a former primary had), oldest first. A
+    /// set with several files is listed once.
     pub(super) fn aside(&self) -> Vec<Aside> {
         let aside = |name| Aside { at: time_of(name), transactions: number_of(name) };
         let mut all: Vec<Aside> = self.of_kind("aside-").map(aside).collect();
@@ -170,8 +173,8 @@ impl Catalog {
         checkpoint.map(time_of).unwrap_or_default().max(time_of(full))
     }
 
-    /// The member's log files that a restore may need and that are not archived. Until the first full backup,
-    /// `start` is used as its position.
+    /// The member's log files that a restore may need and that are not archived. If there is no full backup
+    /// yet, the first one is assumed to start at log position `start`.
     pub(super) fn unarchived<'a>(&self, logs: &'a [Log], start: u64) -> Vec<&'a Log> {
         let known: BTreeSet<&str> = self.of_kind("log-").map(file_of).collect();
         let oldest = self.fulls().next().map_or(start, |(full, _)| number_of(full));
@@ -215,16 +218,16 @@ impl Catalog {
     pub(super) fn plan(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
         let plan = self.plan_from_full(to)?;
         let is_possible = match to {
-            // Even if no checkpoint proves the log complete, a log archived after `to` may hold a later
-            // transaction, which would prove it.
+            // The log must be known to reach `to`. Either a checkpoint shows that, or replay may show it by
+            // finding a later transaction in a log that was archived after `to`.
             Some(to) => plan.complete_at.is_some() || plan.logs.iter().any(|log| time_of(log) > to),
             None => matches!(plan.otherwise, Refusal::PastEnd { .. }),
         };
         if is_possible { Ok(plan) } else { Err(plan.otherwise) }
     }
 
-    /// Plans a restore with the diverged transactions of the time `at`. The archived log has to reach their
-    /// files, because an engine would silently stop at a gap, or skip it.
+    /// Plans a restore that includes the transactions with which a former primary diverged at the time `at`. The
+    /// archived log must lead up to them without a gap, because an engine would silently stop at a gap, or skip it.
     pub(super) fn plan_aside(&self, at: Timestamp) -> Result<Plan<'_>, Refusal> {
         let plan = self.plan_from_full(Some(at))?;
         let start = self.aside_at(at).into_iter().filter_map(start_of_aside).min();
@@ -272,8 +275,8 @@ impl Catalog {
         names.into_iter().filter(|it| !self.names.contains(it) && !expired.contains(it.as_str())).count()
     }
 
-    /// The files that no restore within the retention needs. The checkpoints of periods before `current`
-    /// stay, because each proves its period's end.
+    /// The files that no restore within the retention needs. The checkpoints of backup periods before
+    /// `current` are kept, because they show that the log is complete up to each period's end.
     pub(super) fn expired(&self, now: Timestamp, current: Period) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
         // To cover the whole retention period, keep the last full backup before its start, and all logs

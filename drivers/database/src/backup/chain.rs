@@ -15,14 +15,14 @@ use super::{
     restore::text,
 };
 
-/// How long a chain is extended. It is a day less than the retention, so that a chain is closed while the
-/// archive still has its files.
+/// How long log is added to one chain (a full backup and the log after it). It is a day less than the
+/// retention, so that a chain is closed while the archive still has its files.
 const CONTINUED_FOR_MS: u64 = 6 * 24 * HOUR_MS;
 /// A chain also ends when its log exceeds this percentage of a member's disk, because a restore stores the
 /// log next to the data.
 const LOG_PERCENT_MAX: u64 = 10;
 
-/// Identifies a chain, and how far it reaches.
+/// Identifies a chain (a full backup and the log after it), and the time range that it can restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainRange {
     /// When the chain's full backup started. This is the chain's id within its database.
@@ -70,8 +70,8 @@ impl fmt::Display for OutOfRange {
 impl std::error::Error for OutOfRange {}
 
 impl Chain {
-    /// Whether the chain has log after `sent`. False if its only news is a checkpoint, which proves that
-    /// nothing was written since.
+    /// Whether the chain has log beyond the range that was already `sent` to the backup target. A newer
+    /// checkpoint alone does not count: it only shows that nothing was written since.
     pub fn has_new_log(&self, sent: ChainRange) -> bool {
         (self.range.started_at, self.range.position) != (sent.started_at, sent.position)
     }
@@ -92,7 +92,7 @@ impl Chain {
     }
 }
 
-/// A chain within the catalog of its period.
+/// A chain (a full backup and the log after it), with the catalog of the backup period that has its files.
 struct Span<'a> {
     period: &'a Catalog,
     version: &'a str,
@@ -143,13 +143,13 @@ impl<'a> Span<'a> {
     }
 }
 
-/// The latest time that a chain of the current period can restore.
+/// The latest time that the backups since the database's creation, last major upgrade or restore can restore.
 pub(super) fn end(all: &Catalog, spec: &Database) -> Option<Timestamp> {
     spans(&all.clone().within(spec.period()), "").last().map(|it| it.range.until)
 }
 
-/// Returns the chains that extend `sent`, or else that cover the time from `at` on, oldest first. Returns
-/// none if the archive has no chain, or has less than was sent.
+/// Returns the chains that a backup target lacks, oldest first. `sent` is the target's newest chain; without one, the
+/// result covers the time from `at` on. Returns `None` if the archive has no chain, or has less than was sent.
 pub(super) fn to_send(
     all: &Catalog,
     spec: &Database,

@@ -61,7 +61,7 @@ pub(super) struct Keeping {
     pub(super) site: Site,
     pub(super) vaults: Vaults,
     pub(super) wanted: watch::Sender<BackupSpec>,
-    /// `None` until logs have been archived for the first time.
+    /// The result of the latest log archiving run; `None` before the first.
     pub(super) archived: watch::Sender<Option<Arc<Archived>>>,
     pub(super) report: watch::Sender<Report>,
     /// Triggers archiving the logs and publishing the catalog ahead of schedule.
@@ -103,8 +103,8 @@ impl Keeper {
         let keeping = Arc::new(Keeping::new(engine, kind, site, vaults, wanted));
         let shared = keeping.clone();
         let task = tokio::spawn(async move {
-            // Wait until the period has started: if this clock is behind the former primary's, new files
-            // would be dated in the previous period.
+            // Wait for the start time of the current backup period. If this node's clock is behind the former
+            // primary's, new files would otherwise be dated in the previous period.
             tokio::time::sleep(Duration::from_millis(shared.site.period.since.since_ms(now()))).await;
             tokio::join!(
                 shared.run_archive(),
@@ -127,8 +127,8 @@ impl Keeper {
     ) -> io::Result<Timestamp> {
         let keeping = Keeping::new(engine, kind, site, vaults, wanted);
         keeping.archive(&mut None).await?;
-        // Archive again: a round dates its log files later than its checkpoint, and this second round has no
-        // logs, so its checkpoint comes last.
+        // Archive a second time, so that a checkpoint is the newest file. Each run dates its log files later
+        // than its checkpoint, and the second run has no log files.
         let until = keeping.archive(&mut None).await?;
         let archived = keeping.archived.borrow().clone().expect("a round publishes its catalog");
         let catalog = archived.catalog.clone().within(Period { until: Some(until), ..keeping.site.period });
@@ -186,13 +186,13 @@ impl Keeping {
         }
     }
 
-    /// Returns the holders that respond, with the files that they store.
+    /// Returns the database's backup servers that respond, with the files that they store.
     pub(super) async fn holders(&self) -> io::Result<Vec<Kept>> {
         let members = self.wanted.borrow().members.clone();
         self.vaults.kept(self.site.database, &members).await
     }
 
-    /// Stores an empty file.
+    /// Stores an empty backup file, whose name carries all its information, on the server `place`.
     pub(super) async fn put_name(&self, place: NodeAddress, name: &str) -> io::Result<()> {
         self.vaults
             .put(place, self.site.database, self.site.backup_keys(), name, &mut &[][..], async { Ok(()) })
@@ -209,7 +209,8 @@ impl Keeping {
         outcomes.into_iter().reduce(Result::or).unwrap_or_else(|| Err(io::Error::other("no server is up")))
     }
 
-    /// Stores an empty file on the holders, and triggers its publication.
+    /// Stores an empty file with this name on the backup servers, and triggers an archiving run, which
+    /// publishes the updated catalog.
     pub(super) async fn record(&self, name: &str) -> io::Result<()> {
         let _uploading = self.uploads.lock().await;
         Self::put_everywhere(&self.holders().await?, |place| self.put_name(place, name)).await?;

@@ -82,8 +82,8 @@ impl ArchiveListing {
         chain::end(&self.catalog, spec)
     }
 
-    /// Makes the primary archive its log now, and returns when a chain ends at `at` or later. Waits for a
-    /// first full backup or a backlog for as long as it makes progress.
+    /// Makes the primary archive its log now, and returns when the backups reach the time `at`. Waits for a
+    /// first full backup or a backlog of logs for as long as it makes progress.
     pub async fn await_moment(&mut self, spec: &Database, at: Timestamp) -> io::Result<()> {
         let (mut furthest, mut progressed_at, mut polls) = ((0_u64, Timestamp(0)), Instant::now(), 0_u32);
         while self.until(spec) < Some(at) {
@@ -183,7 +183,8 @@ impl Download {
         let _ = self.to.send(Err(error)).await;
     }
 
-    /// Sends one holder's copy from `offset` on, and advances `offset`. Returns the size of the copy.
+    /// Streams the file from the backup server `place`, starting at `offset`, and advances `offset`. Returns
+    /// the size of that server's copy.
     async fn copy(&self, place: NodeAddress, offset: &mut u64) -> io::Result<u64> {
         let (mut writer, mut reader) = duplex(CHUNK_BYTES);
         let opened = async move {

@@ -1,4 +1,4 @@
-//! The slow part of a database's backups: syncing the holders, full backups, markers for test restores, and expiry.
+//! The slow part of a database's backups: syncing the backup servers, full backups, markers for test restores, and expiry.
 
 use std::{collections::BTreeSet, io, time::Duration};
 
@@ -16,8 +16,8 @@ use crate::engine::whole;
 const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
 /// Backoff for full backups, so that one that keeps failing does not keep the primary busy.
 const RETRY: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
-/// Number of retries before the backoff starts. Transactions that wait for a replica, or a server that
-/// restarts, are no reason to back off.
+/// Number of retries of failed backup maintenance before the backoff starts. They cover brief failures, as
+/// when transactions wait for a replica or a server restarts.
 const QUICK_RETRIES: u32 = 6;
 
 /// The time when all servers were last queried for their backup files, and which servers held the backups
@@ -36,7 +36,7 @@ struct Transfer<'a> {
     to: NodeAddress,
 }
 
-/// The transfers that give each holder every unexpired file. The newest go first, as they matter most.
+/// The transfers that give each backup server every unexpired file. The newest files go first, as they matter most.
 fn transfers<'a>(holders: &'a [Kept], others: &'a [Kept], expired: &BTreeSet<&str>) -> Vec<Transfer<'a>> {
     let mut transfers = Vec::new();
     for holder in holders {
@@ -72,7 +72,8 @@ impl Keeping {
 
     async fn maintain(&self, end: u64, survey: &mut Survey) -> io::Result<()> {
         let context = |what: &str, error: io::Error| io::Error::other(format!("{what}: {error}"));
-        // End a gap before the sync, which takes hours if a new holder needs the whole history.
+        // If a gap in the archived log makes new writes unrestorable, take a full backup first. Syncing the
+        // backup servers can take hours if a new one needs all files.
         let (holders, mut closed) = (self.holders().await?, Ok(()));
         if union(&holders).within(self.site.period).has_open_gap(end) {
             closed = self.full(&holders).await;
@@ -93,15 +94,15 @@ impl Keeping {
             self.full(&holders).await.map_err(|error| context("a full backup failed", error))?;
             synced = self.sync(survey).await;
         }
-        // Skip the marker without a replica, because its commit would block.
+        // Write the marker for test restores only if the primary can commit, because without a replica the write would block.
         if (is_due || is_marker_due(&catalog)) && self.engine.is_ready_for_commits().await? {
             self.mark().await.map_err(|error| context("no marker for test restores was written", error))?;
         }
         synced.map_err(|error| context("some files are on one server only", error))
     }
 
-    /// Copies the union of all stored files to every holder, then removes files that have expired or are on a
-    /// server that may not hold them.
+    /// Copies the union of all stored files to every backup server, then removes files that have expired or
+    /// are on a server that may not hold them.
     async fn sync(&self, survey: &mut Survey) -> io::Result<()> {
         let id = self.site.database;
         let uploading = self.uploads.lock().await;
@@ -147,7 +148,8 @@ impl Keeping {
         Ok(())
     }
 
-    /// Announces the expected size to the holders, which choose a file's disk before they know its size.
+    /// Announces a full backup's expected size to the backup servers, because they must choose a disk before
+    /// they receive the file.
     async fn announce_size(&self, holders: &[Kept]) {
         let bytes = used_bytes(&self.site).unwrap_or(0);
         for holder in holders {
@@ -155,7 +157,7 @@ impl Keeping {
         }
     }
 
-    /// Stores a full backup at the first holder that takes it.
+    /// Takes a full backup, and stores it on the first backup server that accepts it.
     async fn full(&self, holders: &[Kept]) -> io::Result<()> {
         self.announce_size(holders).await;
         let mut outcome = Err(io::Error::other("no server is up"));
@@ -195,7 +197,8 @@ impl Keeping {
     }
 }
 
-/// A marker is due after each full backup, and once an hour.
+/// Whether to write a new marker, the value by which a test restore checks its point in time. One is due
+/// after each full backup, and once an hour.
 fn is_marker_due(catalog: &Catalog) -> bool {
     let last = catalog.markers().next_back().map(time_of).unwrap_or_default();
     now().since_ms(last) >= HOUR_MS || catalog.fulls().next_back().is_some_and(|(_, done)| last < done)

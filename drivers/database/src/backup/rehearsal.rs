@@ -13,7 +13,8 @@ use super::{
 };
 use crate::version::Programs;
 
-/// Time allowed for archiving. After a gap in the log, a full backup comes first.
+/// How long an upgrade rehearsal waits for the backups to be up to date. It is long, because a gap in the
+/// archived log requires a new full backup.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -50,12 +50,12 @@ impl BackupNodes {
 #[derive(Clone)]
 pub(crate) struct Vaults {
     pub(crate) way: Way,
-    /// This node's vault.
+    /// The directory in which this node stores database backups.
     pub(crate) vault: PathBuf,
     pub(crate) nodes: watch::Receiver<Arc<BackupNodes>>,
     /// Held while a test restore runs on this node.
     pub(crate) trials: Arc<Mutex<()>>,
-    /// Whether the files that are read count towards the background budget.
+    /// Whether reads of backup files are throttled by the server's budget for background I/O.
     pub(crate) is_paced: bool,
 }
 
@@ -72,8 +72,8 @@ pub(super) fn union<'a>(servers: impl IntoIterator<Item = &'a Kept>) -> Catalog 
 }
 
 impl Vaults {
-    /// Chooses the holders of the backups. Servers without a member come first, because a failure of a
-    /// member's server also affects its disk.
+    /// Chooses the servers that store a database's backups. Servers without a member of it are preferred, so
+    /// that one failure does not affect both a member and the backups.
     fn holders(&self, id: ResourceId, members: &BTreeMap<NodeId, bool>) -> Vec<NodeAddress> {
         let known = self.nodes.borrow().clone();
         let mut nodes = known.up.clone();
@@ -81,7 +81,8 @@ impl Vaults {
         nodes.sort_by_key(|place| {
             let draw =
                 Sha256::new().chain_update(id.to_string()).chain_update(place.node.to_string()).finalize();
-            // A lone server stores the backups itself: they still protect against mistakes.
+            // Rank the primary's server last, but do not exclude it: in a city with one server, local backups
+            // still protect against mistakes.
             let role = members.get(&place.node).map_or(0, |is_primary| 1 + u8::from(*is_primary));
             (role, draw)
         });
@@ -141,13 +142,15 @@ impl Vaults {
                 .await;
     }
 
-    /// Makes a holder choose a disk for files of that size. Release 0.3 refuses the request.
+    /// Announces the size of upcoming files, so that the backup server can choose a disk for them. Release
+    /// 0.3 refuses the request.
     pub(super) async fn announce_size(&self, place: NodeAddress, id: ResourceId, bytes: u64) {
         let bytes = bytes.to_string();
         let _ = timeout(HINTED_WITHIN, self.ask(place, id, &["expect", bytes.as_str()])).await;
     }
 
-    /// The largest size that one of these holders stores. Holders of release 0.2 do not report it.
+    /// The total size of the database's backups on whichever of these servers stores the most. Servers of
+    /// release 0.2 do not report it.
     pub(super) async fn size_bytes(&self, id: ResourceId, holders: &[Kept]) -> u64 {
         let mut most = 0;
         for holder in holders {
@@ -160,7 +163,7 @@ impl Vaults {
         most
     }
 
-    /// Lists the backups on the designated holders; fails if none of them responds.
+    /// Lists the backup files on the servers chosen to store them; fails if none of them responds.
     pub(super) async fn kept(
         &self,
         id: ResourceId,
@@ -219,7 +222,8 @@ impl Vaults {
     ) -> io::Result<usize> {
         let mut others = self.nodes.borrow().up.clone();
         let index = others.iter().position(|it| it.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
-        // List this node first, so that a file that is being stored has time to reach the other holder.
+        // List the files of the node in question first, so that a file that is being uploaded has time to
+        // reach the other backup server.
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
         let listed = join_all(others.into_iter().map(|it| timeout(HINTED_WITHIN, self.list(it, id)))).await;
         Ok(union(listed.iter().flatten().flatten()).count_lacking(own.names, now(), period))
@@ -252,8 +256,8 @@ impl Vaults {
         zstd.args(["-qc", "--"]).arg(path).stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true);
         let mut zstd = zstd.spawn()?;
         let mut from = zstd.stdout.take().ok_or_else(|| io::Error::other("zstd writes nothing"))?;
-        // Wait for zstd in a separate task, because `ended` is polled only after its output. If the upload
-        // fails, the closed pipe ends zstd.
+        // Wait for zstd in a separate task, because `ended` is polled only after all of zstd's output has
+        // been read. If the upload fails, the closed pipe ends zstd.
         let exit = tokio::spawn(program::wait(zstd, Limit::PROGRESS));
         let ended = async {
             if exit.await??.status.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }

@@ -71,8 +71,8 @@ pub(crate) async fn restore(
     let _ = fs::remove_dir_all(logs);
     sources.unpack(full, engine).await.map_err(|error| with_remedy(from, error))?;
     fs::create_dir(logs)?;
-    // A later primary may have archived only the beginning of a file that was saved whole with the diverged
-    // transactions, so those files are written last.
+    // Fetch the logs with diverged transactions last, so that they overwrite archived logs of the same name,
+    // of which a later primary may have archived only the beginning.
     for name in archived.iter().chain(&aside) {
         sources.fetch(name, logs).await.map_err(|error| with_remedy(from, error))?;
     }
@@ -92,7 +92,8 @@ pub(super) fn text(at: Timestamp) -> String {
     at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
-/// Why the names of the backup files already rule a restore out, before its database is created.
+/// Returns why a restore is impossible, judging by the names of the backup files alone. This is checked
+/// before the new database is created.
 pub(crate) async fn restore_obstacle(
     vaults: &Vaults,
     of: ResourceId,
@@ -124,7 +125,8 @@ fn explain(to: Option<Timestamp>, catalog: &Catalog, why: Refusal) -> Result<(St
         Refusal::TooEarly { first } => (format!("start at {}", text(first)), first),
         Refusal::Gap { last, resumes } => {
             let end = resumes.map(|at| format!(" until {}", text(at))).unwrap_or_default();
-            // The gap may start right at a full backup.
+            // Suggest the last moment before the gap. If the gap starts right at a full backup, that moment
+            // cannot be restored, so suggest the gap's end.
             let nearest = resumes.filter(|_| catalog.plan(Some(last)).is_err()).unwrap_or(last);
             (format!("have a gap from {}{end}", text(last)), nearest)
         }
@@ -197,7 +199,7 @@ impl Sources<'_> {
             let far = whole(far.into_std()?)?;
             let opened = async move {
                 let opened = self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
-                // Close this end, or the engine would wait for more data.
+                // Close the writing end of the socket pair, or the engine would wait for more data.
                 drop(near);
                 opened
             };

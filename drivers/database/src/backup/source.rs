@@ -7,8 +7,8 @@ use scp_model::Timestamp;
 
 use crate::engine::{Log, Site};
 
-/// Size of retained log that counts as a backlog: a quarter of the maximum, which is a quarter of the
-/// member's disk.
+/// Size of unarchived log that counts as a backlog: a sixteenth of the member's disk, and at least 48 MiB.
+/// The engine retains up to a quarter of the disk.
 pub(crate) fn backlog_bytes(site: &Site) -> u64 {
     (site.resources.disk_mib / 16).max(48) << 20
 }
@@ -23,7 +23,8 @@ pub(super) fn used_bytes(site: &Site) -> io::Result<u64> {
 pub(crate) trait BackupSource: Send + Sync {
     /// Writes a full backup while the engine keeps running.
     async fn full(&self, to: Stdio) -> io::Result<()>;
-    /// Closes the current log file, if anything is in it. A PostgreSQL replica cannot, and returns the files before it.
+    /// Closes the current WAL or binlog file unless it is empty, and returns the closed files. A PostgreSQL
+    /// replica cannot close its current file, and returns only the earlier ones.
     async fn close_logs(&self) -> io::Result<ClosedLogs>;
     /// Retains the log after position `number` for the archive, using up to a quarter of the disk.
     async fn retain_logs_after(&self, number: u64) -> io::Result<()>;
@@ -35,8 +36,8 @@ pub(crate) trait BackupSource: Send + Sync {
     async fn unpack(&self, from: Stdio) -> io::Result<()>;
     /// Starts on the unpacked data, applies the logs in `/data/restore`, and stops. There is no time limit.
     async fn recover(&self, how: &Recovery) -> io::Result<()>;
-    /// Checks all data with the engine's own tools, and returns the marker. The engine is not running before
-    /// or afterwards.
+    /// Checks all data with the engine's own tools, and returns the value that [`Self::write_marker`] stored.
+    /// The engine is not running before or afterwards.
     async fn check(&self) -> io::Result<Option<u32>>;
 }
 

@@ -52,8 +52,8 @@ struct Retention {
 
 impl Retention {
     async fn run(mut self) {
-        // Start with short pauses, because a gap becomes visible as soon as the new primary has archived
-        // once.
+        // Check often at first, because a gap in the archived log becomes visible as soon as the new primary
+        // has archived once.
         let mut pause: Duration = BACKLOG_POLL;
         loop {
             if let Err(error) = self.release_archived().await {

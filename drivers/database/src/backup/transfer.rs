@@ -29,7 +29,8 @@ pub struct FetchedBackup {
     vaults: Vaults,
     files: ResourceId,
     keys: BackupKeys,
-    /// The secret that gives the restore the key of these files, and the password of the engine in them.
+    /// The secret from which a restore gets both the encryption key of these files and the platform's
+    /// password in the backed-up database.
     pub secret: WrappedSecret,
 }
 

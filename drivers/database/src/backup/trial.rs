@@ -46,19 +46,21 @@ const LOG: &str = "trial.out";
 /// First id of the range for test restores, below the members' ranges.
 const FIRST_ID: u32 = 0x4000_0000 - IDS;
 const EVERY_MS: u64 = 7 * 24 * HOUR_MS;
-/// Delay before a new database's first test restore: its owner needs the server for other work.
+/// Delay before a new database's first test restore, so that it does not compete with the owner's initial work.
 const SETTLED_AFTER_MS: u64 = 15 * 60 * 1000;
 /// Minimum time limit of a test restore, which gets another second for each MiB of its disk. A hung one would
 /// block all others on its node.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 
-/// If a test restore is due, returns the marker whose point in time it should restore.
+/// If a test restore is due, picks a random marker file. Its name has the time to restore to, and the value
+/// that the restored database must contain.
 fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Option<&str> {
     let ((_, first), (_, newest)) = (catalog.fulls().next()?, catalog.fulls().next_back()?);
     let checked_at = catalog.checked_at();
     let requested =
         catalog.fulls().find(|(full, _)| requested_after.0 > 0 && time_of(full) >= requested_after);
-    // A user who requests a backup wants to know that this backup can be restored.
+    // After a backup that a user requested, test a time after the newest full backup, because the user wants
+    // to know that this backup can be restored.
     let earliest = match requested {
         Some((_, done)) if checked_at < done => newest,
         _ if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS => first,
@@ -122,7 +124,7 @@ pub(super) struct Trial {
 }
 
 pub(super) enum Purpose {
-    /// Checks that the restored point in time contains the given marker.
+    /// Checks that the restored database contains the marker value that was written for its point in time.
     Check {
         moment: Timestamp,
         marker: u64,
@@ -178,7 +180,7 @@ impl Trial {
         let (data, owner) = (self.data(), FIRST_ID + USER);
         // Add space for the log to apply, beside the data.
         let (image, size_mib) = (dir.join(IMAGE), site.resources.disk_mib * 3 / 2);
-        // A random key suffices, because nothing reads the disk after this process.
+        // A random encryption key suffices, because the test restore's disk is never read after this process exits.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
         storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
             .await?;

@@ -36,10 +36,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKED_FILES: usize = 128;
 pub(super) const HALF: &str = ".half";
 
-/// Executes a request on the stream that it returns: `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME`, `remove NAME`.
+/// Starts a request to this node's backup store, and returns the stream that carries its data. The requests
+/// are `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME` and `remove NAME`.
 pub(crate) async fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
     let (vault, request) = (vault.to_owned(), words.join(" "));
-    // Use a blocking thread: a disk may hang, and the gateway's only thread also grants leases.
+    // Use a blocking thread, so that a hung disk cannot stall the replication gateway's only thread, which
+    // also grants leases to primaries.
     spawn_blocking(move || start(&vault, id, &request)).await?
 }
 
@@ -61,7 +63,7 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
         ["put", name] => {
             // If the file exists (it may be damaged), replace it on the same disk.
             let stored = folders.find(checked(name)?).pop();
-            // Prepare the directory even on a full disk, because that sweeps the vault and may free space.
+            // Call `prepare` even on a full disk, because it also removes obsolete files, which may free space.
             prepare(vault, id)?;
             let path = match stored {
                 Some(path) => path,
@@ -88,7 +90,8 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
     Ok(near)
 }
 
-/// Creates a database's directory, and sweeps the vault once an hour.
+/// Creates a database's backup directory. Once an hour, also removes interrupted uploads and the expired
+/// backups of deleted databases.
 fn prepare(vault: &Path, id: ResourceId) -> io::Result<()> {
     static SWEPT_IN_HOUR: AtomicU64 = AtomicU64::new(0);
     keep_alive(vault, [&id]);
@@ -199,7 +202,8 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
         let _ = tokio::fs::remove_file(&half).await;
         return Err(error);
     }
-    // Use a blocking thread, because the gateway's only thread also grants leases.
+    // Use a blocking thread, so that a slow disk cannot stall the replication gateway's only thread, which
+    // also grants leases to primaries.
     let path = path.to_owned();
     spawn_blocking(move || fs::rename(&half, &path).and_then(|()| sync_dir(path.parent().unwrap_or(&path))))
         .await??;

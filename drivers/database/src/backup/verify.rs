@@ -67,8 +67,8 @@ impl Keeping {
         self.report.send_modify(|report| report.verification_error = error);
     }
 
-    /// Verifies a file. A read error counts as damage: a holder's disk may cause it, and replacing an intact
-    /// file does no harm.
+    /// Verifies a file on each backup server. A read error counts as damage: that server's disk may cause it,
+    /// and replacing an intact file does no harm.
     async fn verify_file(&self, holders: &[Kept], name: &str) -> io::Result<()> {
         let (id, mut intact) = (self.site.database, None);
         let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();

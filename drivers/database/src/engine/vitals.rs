@@ -69,7 +69,7 @@ impl Vitals {
         })
     }
 
-    /// Whether the engine provably does nothing for a second.
+    /// Whether the kernel's counters show no CPU or disk activity of the engine for a second.
     pub(crate) async fn is_idle(&self) -> bool {
         let before = self.sample();
         sleep(SAMPLE_INTERVAL).await;

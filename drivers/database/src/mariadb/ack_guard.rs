@@ -48,16 +48,18 @@ const COUNTER_SYMBOL: &str = "rpl_semi_sync_master_no_transactions";
 /// other threads do the reading for [`OFFLOADED_FOR`].
 const SLOW_READ: Duration = Duration::from_millis(20);
 const OFFLOADED_FOR: Duration = Duration::from_secs(10);
-/// Timeout for a replica's confirmation. One that follows reports its position at least once a second.
+/// How long to wait for a replica to confirm that it has the whole binlog. A connected replica reports its
+/// position at least once a second.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A file in a primary's runtime directory, with the platform's password and the sandbox's pid file.
+/// File in a primary's runtime directory that gives the guard access to the engine. It holds the platform's
+/// password and the path of the sandbox's pid file.
 const ACCESS_FILE: &str = "ack-guard";
 
 /// One monitor for each primary on this server, keyed by its runtime directory.
 static MONITORS: Mutex<BTreeMap<PathBuf, Arc<Monitor>>> = Mutex::new(BTreeMap::new());
 
-/// Enables the guard for new connections to this member.
+/// Enables the check for unacknowledged commits on new client connections to this member.
 pub(super) fn enable(site: &Site) -> io::Result<()> {
     let file = running(&site.run, site.database).join(ACCESS_FILE);
     let access = format!("{}\n{}", site.password(), site.sandbox_pid().display());
@@ -71,7 +73,8 @@ pub(super) fn disable(site: &Site) {
     let _ = fs::remove_file(running(&site.run, site.database).join(ACCESS_FILE));
 }
 
-/// Guards a client's connection to the member with that runtime directory, if it is a MariaDB primary.
+/// If the member with the runtime directory `dir` is a MariaDB primary, wraps a client's connection so that
+/// it reports no commit that the replicas lack.
 pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     let Some(access) = found(fs::read_to_string(dir.join(ACCESS_FILE)))? else { return Ok(engine) };
     let monitor = Monitor::of(dir, access).await?;
@@ -82,15 +85,14 @@ pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box
     Ok(Box::new(Guarded { engine, monitor, count, held: Bytes::new(), state: State::Open }))
 }
 
-/// Monitors one process of the engine.
+/// Monitors the counter of unacknowledged commits in one MariaDB process.
 struct Monitor {
     access: String,
     process: Pid,
     client: Client,
     counter: Option<Arc<Variable>>,
     offloaded_until: Mutex<Instant>,
-    /// A value of the counter of unacknowledged commits, up to which a replica is known to have all those
-    /// commits.
+    /// The engine's count of unacknowledged commits when a replica was last confirmed to have all of them.
     confirmed: AtomicU64,
     /// Held by the one connection that is checking whether a replica has the commits.
     asking: tokio::sync::Mutex<()>,

@@ -19,8 +19,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 100;
 /// Number of checks after the last write, because the engine updates its row counts a few seconds later.
 const CHECKS_AFTER_WRITE: u32 = 3;
-/// Row limit for tables without a key, which a replica scans once for each changed row. Up to this size that
-/// takes seconds at most.
+/// Number of rows above which a table without a key causes a warning. A replica scans such a table once for
+/// each changed row, which up to this size takes seconds at most.
 const KEYLESS_ROWS_MAX: u64 = 5_000;
 const TENANTS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 

@@ -37,7 +37,8 @@ impl MariaDb {
         let fork: Option<u64> =
             column(&known, "state").split(',').find_map(|one| one.trim().strip_prefix(&own)?.parse().ok());
         if is_replica && fork.is_none() {
-            // The replica may only be far behind: a copied primary does not know the ids from before its copy.
+            // The primary does not know the server id of this replica's last transaction. The replica may still just be
+            // far behind, because a primary that was cloned does not know the ids from before that.
             return Ok(None);
         }
         let fork = fork.unwrap_or_default();

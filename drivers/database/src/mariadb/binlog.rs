@@ -28,7 +28,8 @@ const QUERY: u8 = 2;
 const XID: u8 = 16;
 const XA_PREPARE: u8 = 38;
 const GTID: u8 = 162;
-/// Lists the last transaction of each server in earlier files: a count, then a domain, server and number each.
+/// Type of the event that lists each server's last transaction in earlier binlogs. Its body is a count,
+/// followed by a domain, server id and sequence number per entry.
 const GTID_LIST: u8 = 163;
 /// The offset of the flags in a GTID event's body. The next constant is the flag for a single statement
 /// without `COMMIT`.

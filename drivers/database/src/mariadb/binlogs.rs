@@ -27,8 +27,8 @@ use tokio::{
 use super::{binlog, client::Client, config};
 use crate::engine::Site;
 
-/// If the newest binlog's number is in this range, the member skips to the end of the range. At one file a
-/// minute, it has ten weeks to do so.
+/// If the newest binlog's file number is in this range, the member skips to the end of the range, because semi-synchronous
+/// replication breaks at the step from six digits to seven. At one file a minute, it has ten weeks to do so.
 const SKIPPED_NUMBERS: Range<u64> = 900_000..1_000_000_000;
 /// Maximum number of archived files retained for absent replicas: two days at one file a minute. They are
 /// kept no longer than a week.
@@ -60,7 +60,7 @@ impl Binlog {
 
 #[derive(Clone, Default)]
 struct Listing {
-    /// The size and time of the index when it was read.
+    /// The size and modification time of the binlog index file when it was last read.
     index: Option<(u64, SystemTime)>,
     files: Vec<Binlog>,
 }
@@ -100,7 +100,7 @@ impl Listing {
 #[derive(Clone, Copy)]
 struct Limits {
     bytes: u64,
-    /// The limit that applies while the oldest file is not archived.
+    /// The limit on the binlogs' total size while the oldest file is not archived yet.
     unarchived_bytes: u64,
 }
 
@@ -175,7 +175,7 @@ impl Binlogs {
         listing.files[first..].iter().map(|file| file.bytes).sum()
     }
 
-    /// Whether the binlogs need new numbers, as of the last listing.
+    /// Whether the binlog file numbers have reached [`SKIPPED_NUMBERS`] and must skip ahead, as of the last listing.
     pub(super) fn needs_new_numbers(&self) -> bool {
         self.listing.borrow().files.last().is_some_and(|file| SKIPPED_NUMBERS.contains(&file.number))
     }

@@ -42,12 +42,12 @@ pub(super) fn column<'a>(line: &'a Line, name: &str) -> &'a str {
 #[derive(Debug, Clone)]
 pub(super) enum Way {
     Socket(PathBuf),
-    /// The [`RESERVED_PORT`] in a sandbox, or the socket of an engine that has none.
+    /// Connects to [`RESERVED_PORT`] in the sandbox, or to the Unix socket if the engine does not listen on that port.
     Reserved {
         sandbox_pid: PathBuf,
         socket: PathBuf,
     },
-    /// Connects from inside a sandbox, through the proxy.
+    /// Connects to the primary from inside a replica's sandbox, through the proxy.
     Upstream(Sandboxes, String),
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Client {
 #[derive(Default)]
 struct Session {
     connection: Arc<tokio::sync::Mutex<Option<Conn>>>,
-    /// The engine did not answer, so no further statement is sent here.
+    /// Set when the engine did not respond, so that no further statement is sent on this connection.
     is_abandoned: AtomicBool,
 }
 
@@ -102,8 +102,8 @@ impl Client {
         Self { is_patient: Arc::new(AtomicBool::new(true)), ..self.separate() }
     }
 
-    /// A client for replicated statements. They stay in the engine until a replica acknowledges them, so they
-    /// use none of the reserved connections.
+    /// Returns a client whose statements are replicated. They block until a replica acknowledges them, so
+    /// this client uses none of the connections reserved for the platform.
     pub(super) fn replicated(&self) -> Self {
         let way = match &self.way {
             Way::Reserved { socket, .. } => Way::Socket(socket.clone()),
@@ -183,8 +183,8 @@ impl Client {
             rows = match all_rows(&mut known, statement) {
                 Ok(rows) => rows,
                 Err(error) => {
-                    // The connection stays usable after a refusal. After any other error its state is
-                    // unknown.
+                    // The connection stays usable after an SQL error from the server. After any other error
+                    // its state is unknown.
                     if matches!(error, mysql::Error::MySqlError(_)) {
                         *connection = Some(known);
                     }

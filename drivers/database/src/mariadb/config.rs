@@ -24,7 +24,8 @@ pub(super) const UNLOGGED_SCHEMA: &str = "sys";
 pub(super) enum Defaults {
     /// The defaults of new databases: utf8mb4, time zone tables and events.
     Current,
-    /// Release 0.2: latin1. Clients that name no character set take the server's, so changing it would garble their data.
+    /// The defaults of release 0.2, with the character set latin1. It must not change: clients that name no
+    /// character set use the server's, so their data would be garbled.
     Legacy,
 }
 
@@ -71,12 +72,12 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         // Limits the size of one value, because a replica needs seven times that much memory to apply it.
         ("max_allowed_packet", format!("{}M", (memory / 16).min(64))),
         ("innodb_buffer_pool_size", format!("{}M", (memory * 2 / 5).saturating_sub(OTHER_MIB))),
-        // Buffers for intermediate results. By default the two take half of a small member's memory.
+        // Limit the two caches for intermediate results, which by default take half of a small member's memory.
         ("aria_pagecache_buffer_size", format!("{}M", memory / 16)),
         ("key_buffer_size", "1M".into()),
         ("innodb_log_file_size", format!("{}M", (disk / 20).clamp(32, 1_024))),
-        // MariaDB 11 keeps the behaviour of 10.11. Otherwise a join of a new table with an old one fails with error 1267,
-        // and a write after a concurrent one with error 1020.
+        // Make MariaDB 11 behave like 10.11. Otherwise a join of a new table with an old one fails with error
+        // 1267 (mixed collations), and a write after a concurrent one with error 1020 (record has changed).
         ("loose_character_set_collations", "utf8mb4=utf8mb4_general_ci,utf8mb3=utf8mb3_general_ci".into()),
         ("loose_innodb_snapshot_isolation", "off".into()),
         ("sql_mode", SQL_MODE_DEFAULT.into()),
@@ -96,11 +97,12 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("log_slave_updates", "on".into()),
         ("gtid_strict_mode", "on".into()),
         ("skip_slave_start", "on".into()),
-        // Apply as many transactions in parallel as were written, or a replica falls behind.
+        // Apply transactions in parallel, as the primary wrote them, or a replica falls behind.
         ("slave_parallel_threads", APPLIER_THREADS.to_string()),
         ("slave_net_timeout", "10".into()),
         ("read_only", "on".into()),
-        // A committed transaction is on disk, both here and on the replica that received it.
+        // Sync the logs at every commit, so that a committed transaction is on disk on both the primary and
+        // the replica that received it.
         ("sync_binlog", "1".into()),
         ("sync_relay_log", "1".into()),
         ("innodb_flush_log_at_trx_commit", "1".into()),
@@ -126,7 +128,7 @@ pub(super) fn unarchived_bytes_max(site: &Site) -> u64 {
     (site.resources.disk_mib / 4) << 20
 }
 
-/// Files of a log, the oldest first, with their sizes.
+/// Lists the binlog or relay log files with the base name `of`, oldest first, with their sizes.
 pub(super) fn logs(dir: &Path, of: &str) -> Vec<(String, u64)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut files: Vec<(String, u64)> = entries

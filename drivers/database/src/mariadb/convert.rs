@@ -19,7 +19,7 @@ fn qualified_name(object: &Line) -> String {
 }
 
 impl MariaDb {
-    /// Starts the new version on the data. The engine is stopped afterwards unless this fails.
+    /// Starts the new MariaDB version on the old data, and runs `mariadb-upgrade`. On success, the engine is stopped again.
     pub(super) async fn run_mariadb_upgrade(&self) -> io::Result<()> {
         self.here.lift_timeouts();
         self.launch(&[]).await?;
@@ -61,7 +61,7 @@ impl MariaDb {
     /// to its table, and such a routine stops every dump.
     async fn verify_stored_programs(&self) -> io::Result<()> {
         let lists = [
-            // MariaDB shows the whole definition in place of a trigger's body that it cannot parse.
+            // Find the triggers that MariaDB cannot parse. For those, it shows the whole definition instead of just the body.
             "SELECT 'TRIGGER' AS kind, TRIGGER_SCHEMA AS db, TRIGGER_NAME AS name FROM information_schema.TRIGGERS
              WHERE ACTION_STATEMENT LIKE 'CREATE DEFINER=%'"
                 .into(),

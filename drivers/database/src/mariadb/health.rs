@@ -9,7 +9,7 @@ use super::{
 };
 use crate::engine::ADMIN;
 
-/// Row that probes write. The rows below it are written to make a replica acknowledge.
+/// Id of the table row that health probes write. Lower ids are for the dummy writes that prompt a replica to acknowledge.
 const PROBE_ROW: u32 = 100;
 
 impl MariaDb {
@@ -51,7 +51,8 @@ impl MariaDb {
         Ok(sessions.iter().any(|session| column(session, "State").starts_with(WAITS_FOR_REPLICA)))
     }
 
-    /// Only the leader of a group commit waits for the replica. The others wait for it, in the state `Commit`.
+    /// Counts the commits that wait for a replica. In a group commit only the leader waits for it directly;
+    /// the other sessions wait for the leader, in the state `Commit`.
     pub(super) async fn count_waiting_commits(&self) -> io::Result<u64> {
         if !self.is_any_commit_waiting().await? {
             return Ok(0);

@@ -17,15 +17,17 @@ use crate::{
     engine::{ADMIN, Engine, LOOK_EVERY, Log},
 };
 
-/// The row of [`PULSE`] that holds the marker for test restores.
+/// The row of the table [`PULSE`] that holds the marker: the value by which a test restore checks which point
+/// in time it has reached.
 const MARKER_ROW: u32 = 1_000;
 /// Acknowledgement timeout while a replica is connected. It may have a slow disk, or be receiving a large
 /// transaction.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
 /// Time within which a replica reconnects.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(1);
-/// Shell code that reads the report of `mariadb-check`, which exits with 0 despite damage. The report has a table's name, and then its
-/// findings. Notes are harmless: some versions print one for each MEMORY table.
+/// Shell code that fails if the report of `mariadb-check` shows damage, because that program exits with 0
+/// regardless. The report has a table's name, and then its findings. Findings of the type "note" are
+/// harmless: some versions print one for each MEMORY table.
 const FAIL_AT_DAMAGE: &str = r#"while read -r line; do case $line in
     'note     : '*) ;; ?????????': '*) echo "$table: ${line#*: }" >&2; exit 1 ;; *) table=$line ;;
 esac; done"#;
@@ -49,7 +51,8 @@ impl Stop {
     }
 }
 
-/// A part of an archived binlog's name: `FROM_TO`, and for diverged transactions `FROM_TO_SIGNER_FORK`.
+/// Parses one number of an archived binlog's name, which is its range of transactions, `FROM_TO`. With diverged transactions it
+/// is `FROM_TO_SIGNER_FORK`, which adds the former primary's server id and the transaction after which it diverged.
 fn part(name: &str, index: usize) -> Option<u64> {
     name.split(['_', '.']).nth(index)?.parse().ok()
 }
@@ -166,7 +169,8 @@ impl BackupSource for MariaDb {
     }
 
     async fn has_backlog(&self) -> io::Result<bool> {
-        // A large transaction can be archived only after a replica has acknowledged it.
+        // Report a backlog only once a replica has acknowledged the pending commits, because a large
+        // transaction cannot be archived before that.
         Ok(self.binlogs.unarchived_bytes() > backlog_bytes(&self.site)
             && self.await_acknowledgements().await.is_ok())
     }
@@ -185,7 +189,7 @@ impl BackupSource for MariaDb {
         self.here.lift_timeouts();
         // Skip syncs: an interrupted restore starts over, and the final shutdown flushes everything.
         self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
-        // No archive needs the binlogs that the replay writes.
+        // Mark all binlogs as archived so that they can be purged: no backup needs those that the replay writes.
         self.binlogs.archived.store(u64::MAX, Ordering::Relaxed);
         let mut logs: Vec<String> = fs::read_dir(self.site.data.join("restore"))?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())

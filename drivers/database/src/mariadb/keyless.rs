@@ -22,10 +22,11 @@ use super::{
 use crate::engine::{ADMIN, write_settings};
 
 const INDEX: &str = "scp$replay";
-/// InnoDB refreshes `INNODB_TRX` only when nobody has read it for 100 ms.
+/// Interval between checks for a table scan. It must exceed 100 ms, because InnoDB refreshes `INNODB_TRX`
+/// only when nobody has read it for that long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Query that finds appliers that are scanning a table. An index costs a few scans, so it is not built for a
-/// transaction that changes fewer rows.
+/// Query that finds replication applier threads that are scanning a table. It skips transactions that have
+/// changed fewer than five rows, because building an index costs as much as a few scans.
 const SCANNING: &str = "
     SELECT ID, DB FROM information_schema.PROCESSLIST JOIN information_schema.INNODB_TRX ON trx_mysql_thread_id = ID
     WHERE USER = 'system user' AND STATE LIKE '%rows_log_event::find_row%' AND trx_rows_modified >= 5
@@ -62,7 +63,7 @@ impl Remedy {
         // Disable retries, or a parallel applier would retry the killed transaction. The next start of the
         // applier resets this.
         client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
-        // Ignore errors, because killing one thread may already have ended the next.
+        // Ignore errors, because killing one applier thread may already have ended the others.
         for kill in self.kills {
             let _ = client.ask(&[kill]).await;
         }
@@ -109,9 +110,9 @@ impl MariaDb {
         lock(&self.applier)
     }
 
-    /// Ends the applier's table scans on a replica that is connected to its primary. The replica keeps
-    /// receiving and acknowledging, so commits do not wait. Returns whether the applier runs, or is stopped
-    /// only for this.
+    /// Adds a temporary index if a connected replica's applier is scanning a table without a key. The replica
+    /// keeps receiving and acknowledging, so commits do not wait. Returns whether the applier runs, or is
+    /// stopped only while the index is built.
     pub(super) async fn tend_applier(&self, replica: &Replica, applied: Position) -> io::Result<bool> {
         let (is_indexed, needs_indexes, is_check_due) = {
             let mut applier = self.applier();
@@ -149,14 +150,14 @@ impl MariaDb {
         Ok(replica.applies)
     }
 
-    /// Path of the file that counts the attempts for each table, so that a restart does not forget to drop an
-    /// index.
+    /// Path of the file that counts the attempts to add a temporary index to each table. It also tells a
+    /// restarted member that there are indexes to drop.
     fn indexed_tables_file(&self) -> PathBuf {
         self.site.data.join("conf/replay-indexes")
     }
 
-    /// Records that leftover indexes may exist, because a copy may have been taken before its source dropped
-    /// them.
+    /// Records that cloned data may contain temporary replay indexes, because its source may not have dropped
+    /// them yet.
     pub(super) fn expect_copied_indexes(&self) -> io::Result<()> {
         write_settings(self.indexed_tables_file(), "{}")
     }
@@ -215,7 +216,7 @@ impl MariaDb {
         Ok(())
     }
 
-    /// Drops leftover indexes, which a member that serves or follows does not need.
+    /// Drops leftover temporary indexes, which were needed only to replay changes to tables without a key.
     pub(super) async fn drop_leftover_indexes(&self) {
         let tried_at = || lock(&self.index_drop_tried_at);
         let is_due = tried_at().is_none_or(|at| at.elapsed() >= DROP_INTERVAL);
@@ -238,9 +239,9 @@ impl MariaDb {
     }
 }
 
-/// Runs an `ALTER TABLE` that never reaches the binlog. `sql_log_bin` is not enough: crash recovery completes
-/// an interrupted `ALTER TABLE` and logs it regardless, under the number of the primary's next transaction,
-/// which this member would then skip. Recovery does obey the schema filter.
+/// Runs an `ALTER TABLE` that never reaches the binlog, by using a default schema that the binlog ignores.
+/// `sql_log_bin` is not enough: crash recovery completes an interrupted `ALTER TABLE` and logs it regardless, under the
+/// number of the primary's next transaction, which this member would then skip. Recovery does obey the schema filter.
 async fn alter_locally(client: &Client, statement: &str) -> io::Result<()> {
     client.ask(&[format!("USE {UNLOGGED_SCHEMA}"), statement.to_owned()]).await.map(drop)
 }
@@ -287,7 +288,8 @@ async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String
     Ok(found)
 }
 
-/// Returns `None` if the table has a key. MariaDB also shows a unique key without NULLs as `PRI`.
+/// Returns the column list for a table's temporary index, or `None` if the table has a key. A unique key
+/// without NULLs counts, because MariaDB shows it as `PRI` too.
 fn index_parts(columns: &[Line]) -> Option<String> {
     if columns.iter().any(|it| column(it, "COLUMN_KEY") == "PRI") {
         return None;

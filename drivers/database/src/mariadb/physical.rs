@@ -26,7 +26,7 @@ use crate::{
 /// Time without progress that counts as a stall. A healthy run pauses for a second or two while it waits for
 /// its locks.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// Maximum number of stall periods that are tolerated on a slow disk or an overloaded server.
+/// Maximum time without progress on a slow disk or an overloaded server, in multiples of [`STALLED_AFTER`].
 const SLOW_PERIODS_MAX: u32 = 15;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -34,7 +34,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 #[derive(Clone)]
 pub(super) struct PhysicalBackups {
     site: Site,
-    /// Serialises runs. The server allows one at a time, and a run queued there would look stalled.
+    /// Lets only one `mariabackup` run at a time. MariaDB allows no more, and a run that waited inside
+    /// MariaDB would look stalled.
     turn: Arc<Mutex<()>>,
 }
 
@@ -54,7 +55,8 @@ impl PhysicalBackups {
             let is_slow =
                 || self.site.vitals().requests().in_flight > 0 || scp_host::patience::is_overloaded();
             let copied = copy_unless_stalled(output, to, is_slow).await;
-            // After a complete stream the program is about to exit by itself.
+            // Dropping `lifeline` kills `mariabackup`. Keep it after a complete stream, because the program
+            // is then about to exit by itself.
             (copied.is_ok().then_some(lifeline), copied)
         };
         match tokio::join!(copied, self.site.shell(&script, stdin, stdout)) {
@@ -142,7 +144,7 @@ mod tests {
         let mut failing = start("sh -c 'exit 3'");
         let _open = failing.stdin.take();
         assert_eq!(failing.wait().await.expect("it ends").code(), Some(3));
-        // `wait` closes stdin.
+        // `wait` closes the child's stdin, so the wrapper kills the command (exit code 137).
         assert_eq!(start("sleep 600").wait().await.expect("it ends").code(), Some(137));
     }
 }

@@ -22,8 +22,8 @@ use crate::engine::{Engine, Seen};
 
 /// A replica that has not reported for this long does not count as following. An idle one reports every 2 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_millis(3_500);
-/// Extra time for a replica's report, in commit durations and at most [`SLACK_MAX`], because a replica cannot
-/// report while it syncs.
+/// A replica cannot report its position while it syncs, so it gets extra time: this multiple of the last
+/// probe's commit time, up to [`SLACK_MAX`].
 const SLACK_COMMITS: u32 = 3;
 const SLACK_MAX: Duration = Duration::from_secs(15);
 
@@ -33,10 +33,10 @@ pub(super) struct Polled {
     pub(super) is_read_only: bool,
     /// How long the last successful probe took.
     pub(super) commit_time: Duration,
-    /// The position at which the events were last found correct. Every change of an event advances the
-    /// position.
+    /// The log position at which the tenant's scheduled events were last found correct. Every change of an
+    /// event advances the position, so they need no check until it moves.
     events_checked_at: Option<Position>,
-    /// The last purge, and the position at its start.
+    /// The log position at which the last binlog purge started, and its task.
     purge: Option<(Position, JoinHandle<()>)>,
 }
 
@@ -45,7 +45,7 @@ impl MariaDb {
         lock(&self.polled)
     }
 
-    /// The additional time that replicas get on slow servers.
+    /// The extra time that replicas get to report or acknowledge, which grows with the duration of a commit.
     pub(super) fn slack(&self) -> Duration {
         (self.polled().commit_time * SLACK_COMMITS).min(SLACK_MAX)
     }
@@ -116,7 +116,7 @@ impl MariaDb {
         self.tend_sessions(&sessions, &followers).await?;
         let has_waiting_commits = self.has_waiting_commits();
         if has_waiting_commits || self.polled().events_checked_at != Some(position) {
-            // Only log errors, because a tenant's broken events are no reason to replace a primary.
+            // Only log errors, because a tenant's broken scheduled events are no reason to replace a primary.
             let is_in_order = self.run_events().await.unwrap_or_else(|error| {
                 tracing::debug!(database = %self.site.database, %error, "the event scheduler was not checked");
                 false

@@ -43,7 +43,8 @@ fn relay_logs(dir: &Path) -> Vec<PathBuf> {
 }
 
 impl MariaDb {
-    /// The last transaction that has arrived completely. MariaDB forgets it when it restarts.
+    /// The position of the last transaction that this replica has received completely. MariaDB forgets it at
+    /// a restart, so it is then read from the relay logs.
     pub(super) async fn received(&self, replica: Option<&Replica>) -> io::Result<Position> {
         let known = replica.map(|it| it.received).unwrap_or_default();
         let dir = match staging(&self.site) {
@@ -71,7 +72,8 @@ impl MariaDb {
             let mut pending = binlog::transactions(files.clone()).await?;
             pending.retain(|it| it.number > applied.offset);
             self.apply(&files, &pending).await?;
-            // A DDL statement that crash recovery has completed has its number, but no timeline.
+            // Check that everything received was applied. Crash recovery logs a DDL statement under a replica's server
+            // id, which has no timeline, so compare only the transaction number in that case.
             let (signer, applied) = self.applied().await?;
             if applied < received && !(signer.is_replica() && applied.offset == received.offset) {
                 return Err(io::Error::other("its relay log lacks transactions that it had received"));
@@ -108,8 +110,8 @@ impl MariaDb {
         sync_dir(&self.site.data)
     }
 
-    /// Applies consecutive transactions of files outside the data directory, for as long as that takes. The files must have no
-    /// complete transaction after the last of them.
+    /// Applies the consecutive transactions in `pending` from log files outside the data directory, without a
+    /// time limit. The files must have no complete transaction after the last one in `pending`.
     pub(super) async fn apply(&self, files: &[PathBuf], pending: &[Transaction]) -> io::Result<()> {
         let applied = async {
             let Some(last) = pending.last() else { return Ok(()) };
@@ -122,7 +124,7 @@ impl MariaDb {
             }
         };
         let applied = applied.await;
-        // Drop the indexes after an error too: a later `ALTER TABLE` can fail because of one.
+        // Drop the temporary replay indexes after an error too, because they can make a later `ALTER TABLE` fail.
         self.drop_replay_indexes().await;
         applied
     }
@@ -136,11 +138,11 @@ impl MariaDb {
         self.run(&["STOP SLAVE", "RESET SLAVE ALL"]).await?;
         self.install_as_relay_logs(&files[first.file..])?;
         self.run(&[
-            // Replay on one thread, which needs the least memory. The engine may have died from lack of
-            // memory.
+            // Replay on one thread, which needs the least memory, in case the engine's last run died from
+            // lack of memory.
             "SET GLOBAL slave_parallel_threads = 0, GLOBAL slave_transaction_retries = DEFAULT",
-            // With GTIDs, MariaDB would delete the files. Without the name of a primary's log, MariaDB 10.11
-            // crashes.
+            // Turn GTIDs off, or MariaDB would delete the relay logs. Give a dummy `MASTER_LOG_FILE`, because
+            // MariaDB 10.11 crashes without one.
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no, MASTER_LOG_FILE = 'binlog.000001', \
                  MASTER_LOG_POS = 4, RELAY_LOG_FILE = 'relay.000001', RELAY_LOG_POS = {}",

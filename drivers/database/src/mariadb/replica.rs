@@ -132,9 +132,9 @@ impl MariaDb {
         confirmer(self.site.me)
     }
 
-    /// Whether to reconnect to the primary. MariaDB 10.11 waits for ever for a replica that connected and
-    /// left unnoticed, until another replica connects. Reconnecting discards a partly received transaction,
-    /// so it is never done while one is arriving.
+    /// Whether this replica must reconnect to the primary: to start or stop acknowledging, or because commits are stalled.
+    /// MariaDB 10.11 waits for ever for a replica that connected and left unnoticed, until another connection arrives.
+    /// Reconnecting discards a partly received transaction, so commits do not count as stalled while one is arriving.
     pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
         let joined = *lock(&self.joined);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
@@ -142,19 +142,21 @@ impl MariaDb {
         let unchanged = stall.take().filter(|it| it.read_to == replica.read_to);
         let since = unchanged.map_or_else(Instant::now, |it| it.since);
         *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
-        // The acknowledgement may be waiting for this member's disk.
+        // Commits do not count as stalled while this replica's disk is busy, because the acknowledgement may
+        // just be waiting for a sync.
         let is_stalled = answer.is_waiting
             && since.elapsed() > STALLED_AFTER
             && self.site.vitals().requests().in_flight == 0;
         answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
     }
 
-    /// Whether the replica is still connecting. Restarting each attempt would keep it from ever connecting.
+    /// Whether the replica's last attempt to connect is still in progress. The caller must not restart it, or
+    /// a slow connection would never complete.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
         let is_right = |it: Replica| {
-            // The replica may have connected since the caller checked.
+            // Use the longer timeout for a replica that is receiving too, because it may have connected since the caller checked.
             let within = if it.is_preparing || it.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
             elapsed <= within && it.applies && answer.is_asked == (it.user == self.confirmer())
         };

@@ -23,8 +23,8 @@ use crate::engine::{ADMIN, LOOK_EVERY};
 const WORD_WITHIN_MS: u32 = 200;
 /// If sessions wait for this long while nothing is written, they count as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of outstanding pulses (writes that prompt a replica to acknowledge). Each stays in the
-/// engine until it is acknowledged, and more than two never get written.
+/// Maximum number of outstanding pulses (dummy writes that prompt a replica to acknowledge). Each blocks a
+/// session until it is acknowledged, and MariaDB never writes more than two of them to the binlog meanwhile.
 const PULSES_MAX: u32 = 2;
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(super) struct Waits {
     pulse: Option<JoinHandle<()>>,
     /// Since when sessions have been waiting although nothing is written, and the primary's position.
     since: Option<(Instant, Position)>,
-    /// The position that a replica reports, and since when.
+    /// Since when a replica has been reporting the same log position, and that position.
     received: Option<(Instant, Position)>,
 }
 
@@ -99,7 +99,8 @@ impl MariaDb {
             let received = &mut lock(&self.waits).received;
             *received.insert(received.filter(|(_, at)| *at == written).unwrap_or((Instant::now(), written)))
         };
-        // A replica reports a transaction before its last sync, and acknowledges it afterwards.
+        // Give the replica some more time, because it reports a transaction before its final sync, and
+        // acknowledges it only afterwards.
         if since.elapsed() <= STUCK_AFTER + self.slack() {
             return Ok(());
         }

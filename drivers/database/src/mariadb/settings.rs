@@ -1,4 +1,4 @@
-//! Applies the owner's settings to MariaDB after each start. In its configuration file, one could prevent the start.
+//! Applies the owner's settings to MariaDB after each start. In the configuration file, a bad setting could prevent the start.
 
 use std::io;
 
@@ -27,7 +27,7 @@ impl MariaDb {
                 },
             };
             match self.run(&[&format!("SET GLOBAL {} = {value}", setting.name)]).await {
-                // The engine does not respond, so each further statement would wait just as long.
+                // Give up if the engine does not respond, because each remaining setting would time out too.
                 Err(error) if self.here.one("SELECT 1").await.is_err() => return Err(error),
                 set => outcome = outcome.and(set),
             }

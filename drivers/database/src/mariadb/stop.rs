@@ -8,7 +8,7 @@ use super::{MariaDb, client::column};
 
 /// Number of attempts to make the engine read-only. Each waits three seconds for the statements that write.
 const READ_ONLY_ATTEMPTS: u32 = 20;
-/// Maximum number of dirty pages before a shutdown: 16 MiB, which it writes in a moment.
+/// Number of dirty pages at which flushing before a shutdown stops. That is 16 MiB, which the shutdown itself writes quickly.
 const DIRTY_PAGES_MAX: u64 = 1_024;
 const FLUSH_POLL: Duration = Duration::from_secs(2);
 
@@ -18,8 +18,8 @@ impl MariaDb {
         if !self.site.is_running() {
             return Ok(());
         }
-        // Skip this if a shutdown has begun: a role change may have interrupted an earlier call, and the
-        // engine no longer answers.
+        // Stop writes, unless the shutdown has already begun in an earlier call that a role change
+        // interrupted. The engine then answers no queries.
         if !self.is_shutting_down.load(Ordering::Relaxed) && self.end_writes().await.is_ok() {
             self.is_shutting_down.store(true, Ordering::Relaxed);
             let is_accepted = self.run(&["SHUTDOWN WAIT FOR ALL SLAVES"]).await.is_ok();
@@ -52,7 +52,7 @@ impl MariaDb {
         Err(io::Error::other("statements that write do not end"))
     }
 
-    /// Writes changed pages for as long as their number falls.
+    /// Flushes InnoDB's dirty pages for as long as their number keeps falling.
     pub(super) async fn flush_pages(&self) -> io::Result<()> {
         let mut before = u64::MAX;
         loop {

@@ -18,7 +18,7 @@ fn pattern(name: &str) -> String {
     name.replace('_', r"\_")
 }
 
-/// In an account's JSON, verifiers are the only strings that start with an asterisk.
+/// Extracts the password hashes from an account's JSON. They are its only strings that start with an asterisk.
 fn verifiers_in(account: &str) -> BTreeSet<&str> {
     account.split('"').filter(|text| text.starts_with('*')).collect()
 }

@@ -19,15 +19,15 @@ use crate::{
     storage::{self, Disk, Mounted, encrypted, health},
 };
 
-/// Retry delay, because each attempt stops the engine. A change of the database, such as a restart, ends the
-/// pause.
+/// Delay before a failed encryption or resize of the disk is retried. It is long, because each attempt stops
+/// the engine. A change of the database, such as a restart, ends the delay.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct DiskState {
     pub(super) secrets: watch::Sender<Secrets>,
     pub(super) mounted: Mounted,
-    /// Why the disk has not been converted or grown.
+    /// Why the disk could not be encrypted or grown.
     pub(super) error: Option<String>,
     /// The database's generation at the last failed attempt, and its time.
     failed: Option<(u64, Instant)>,
@@ -95,8 +95,8 @@ impl Member {
         if !is_stopped || !converts && !self.disk.is_growth_due {
             return Ok(());
         }
-        // Stop all writers first, because a copy of the disk with an older sequence number would count as
-        // stale.
+        // Stop everything that writes to the disk before it is copied. If the copy missed a write of the
+        // member's sequence number, its data would count as stale.
         (self.keeper, self.standby) = (None, None);
         self.sequence.finish_writing().await;
         self.place.sandboxes.remove(&self.place.sandbox()).await?;

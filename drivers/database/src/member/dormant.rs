@@ -37,7 +37,7 @@ pub(super) fn report(
         (fact.generation, fact.revision, fact.run) = (order.generation, order.revision, run)
     });
     if is_new && order.role != Role::Dormant {
-        // The event may be dropped, because the next observation includes it too.
+        // If the queue is full, drop the event, because the driver's next observation reports the same status.
         let _ = facts.try_send(Fact::Member(said.borrow().clone()));
     }
 }
@@ -48,7 +48,7 @@ pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
     if let Some(mut member) = member {
         member.keeper = None;
         if let Some(engine) = member.engine.clone() {
-            // An engine that does not stop ends with its sandbox.
+            // Ignore errors: an engine that does not stop is killed when its sandbox is removed.
             let _ = member.close_to_clients().await;
             let _ = engine.stop().await;
         }

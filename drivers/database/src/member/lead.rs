@@ -26,7 +26,7 @@ const REPLICAS_RESTART_WITHIN: Duration = Duration::from_secs(4);
 const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
 
 impl Member {
-    /// Sets the required acknowledgements, then admits clients, and then followers.
+    /// Runs one iteration as primary: configures which replicas must acknowledge commits, then admits clients, and then replicas.
     pub(super) async fn lead(
         &mut self,
         engine: &dyn Engine,
@@ -138,7 +138,7 @@ impl Member {
         self.place.admit("follow", false)
     }
 
-    /// The record of this member's followers.
+    /// Returns the tracker of the replicas that follow this primary, and creates it on first use.
     pub(super) fn followers(&mut self, engine: &dyn Engine) -> &mut Followers {
         let (now, said_at) = (self.now(), self.note().said_at);
         self.followers.get_or_insert_with(|| {
@@ -146,8 +146,8 @@ impl Member {
         })
     }
 
-    /// Whether to restart now. Replicas restart immediately. The primary waits until they are back, so that
-    /// its first clients do not wait for them.
+    /// Whether the primary should perform a requested restart now. It waits until the replicas, which restart
+    /// immediately, are back, so that the first commits after its restart do not wait for them.
     fn is_to_restart(&mut self, order: &EnsureMember, has_followers: bool) -> bool {
         if self.note().restarts >= order.restarts {
             self.restart_since = None;

@@ -71,7 +71,8 @@ impl Monitor {
             self.failing_since = has_failed.then(|| self.failing_since.unwrap_or(began));
             let is_lasting = self.failing_since.is_some_and(|at| at.elapsed() >= FAILURE_REPORTED_AFTER);
             health.write_error.take_if(|_| !is_lasting);
-            // Ignore small changes: each change is a Raft entry, and stays in the audit log.
+            // Ignore small changes of the replication lag, because each reported change is a Raft entry, and
+            // stays in the audit log.
             if health.lag_s > 0 && health.lag_s.abs_diff(self.health.lag_s) <= (health.lag_s / 8).max(1) {
                 health.lag_s = self.health.lag_s;
             }

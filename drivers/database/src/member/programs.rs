@@ -44,7 +44,7 @@ impl Member {
         Err(io::Error::new(if is_late { io::ErrorKind::NotFound } else { io::ErrorKind::WouldBlock }, why))
     }
 
-    /// Whether the engine cannot start only because its root is still being fetched.
+    /// Whether the engine cannot start only because its root file system is still being fetched.
     pub(super) fn is_root_expected(&self) -> bool {
         self.awaits_root_since.is_some_and(|since| since.elapsed() <= ROOT_AWAITED_FOR)
     }
@@ -56,8 +56,8 @@ impl Member {
         Programs { version: version.unwrap_or_else(|| order.version.clone()), root }
     }
 
-    /// Records whether the node has a requested revision other than the running one, and whether the member
-    /// can use it.
+    /// Records whether the node has the requested revision of the root file system while the engine runs on
+    /// another, and whether the member can use that revision.
     pub(super) async fn check_for_update(&mut self, order: &EnsureMember) {
         let running = self.site.as_ref().and_then(|site| revision(&site.programs.root));
         let wanted = order.update_to.filter(|wanted| running != Some(*wanted));

@@ -23,17 +23,17 @@ use crate::{
 
 /// A replica that neither follows nor replays for this long has diverged from its primary.
 const DIVERGED_AFTER: Duration = Duration::from_secs(15);
-/// Time for which a replica may be stuck if its data would be needed after a loss of the primary.
+/// How long a stuck replica is given before it is cloned again, if its data would be needed after a loss of the primary.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
-/// A replica gets this long to connect to a primary that is known to answer.
+/// Once the primary is known to respond, a stuck replica gets this long to connect before it is cloned again.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
 /// How long a replica must stay connected to count as following. One that cannot follow looks connected for a
 /// moment at each attempt.
 const STEADY_AFTER: Duration = Duration::from_millis(500);
-/// A step that takes longer does not count towards the time for which a replica is stuck.
+/// If a step of the member's own loop takes longer than this, its duration is not counted as time for which the replica is stuck.
 const SLOW_STEP: Duration = Duration::from_secs(1);
 const FETCH_RETRY: Duration = Duration::from_secs(2);
-/// Once the primary responds, no further attempt to save diverged transactions starts after this time.
+/// How long saving the diverged transactions is retried, counted from when the primary responds.
 const ASIDE_WITHIN: Duration = Duration::from_secs(20);
 
 /// Tracks a replica that should be following its primary, but is not.
@@ -44,7 +44,7 @@ pub(super) struct Outage {
     connected_since: Option<Instant>,
     /// When the primary answered, after the replica had been stuck for too long.
     primary_seen_at: Option<Instant>,
-    /// The first of the logs last supplied from the archive, or `None` if the last attempt failed.
+    /// The name of the first log file in the batch that was last fetched from the archive, or `None` if that attempt failed.
     supplied: Option<String>,
     fetch_at: Instant,
 }
@@ -140,7 +140,7 @@ impl Member {
         if seen.is_following {
             return self.follow(engine, order, &seen).await;
         }
-        // The member may have diverged, and then its log must not be archived.
+        // Stop the replica's archiving task, because the member may have diverged, and then its log must not be archived.
         self.standby = None;
         self.supply_archived_logs(engine).await;
         let outage = self.outage.get_or_insert_with(Outage::new);
@@ -267,7 +267,7 @@ impl Member {
 
     async fn copy(&mut self, engine: &dyn Engine, order: &EnsureMember, reason: &str) -> io::Result<()> {
         if self.note().is_made {
-            // Check that the primary is reachable first: the local data may be all that is left.
+            // Check that the primary is reachable before deleting the local data, which may be the only copy left.
             engine.reach().await?;
             tracing::warn!(database = %self.place.database, reason, "a member is copied from the primary again");
         }
@@ -332,7 +332,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.has_read_log = true;
-        // Read again, to include what was in flight when replication stopped.
+        // Read the log position again, to include what was in flight when replication stopped.
         let seen = engine.look().await?;
         Ok(MemberRun::Halted(self.position(&seen)))
     }

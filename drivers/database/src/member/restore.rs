@@ -17,8 +17,8 @@ use crate::{
     secrets::Secrets,
 };
 
-/// Delays between the attempts at a restore for an operation, which needs a final outcome. Together they
-/// outlast a restart of the server that has the files.
+/// Delays between the attempts of a restore that belongs to an operation. The attempts are limited, because
+/// an operation must end. Together the delays outlast a restart of the server that has the backup files.
 const RETRY_AFTER_S: [u64; 4] = [2, 10, 50, 120];
 
 impl Member {
@@ -29,12 +29,12 @@ impl Member {
                 Err(error) if order.is_restoring => error.to_string(),
                 outcome => return outcome,
             };
-            // The operation undoes the restore, so the user has nothing to delete.
+            // Remove the advice to delete the database, because the failed operation undoes the restore itself.
             let cause = error.replace(". Delete this database, and ", RESTORE_REMEDY);
             if cause.starts_with(RESTORE_REFUSED) || cause == RESTORE_AWAITS_LOG {
                 return Err(io::Error::other(cause));
             }
-            // An error with a remedy, such as a disk that is too small, would only recur.
+            // Do not retry an error that the user must fix, such as a disk that is too small.
             let Some(delay_s) = delays.next().filter(|_| !cause.contains(RESTORE_REMEDY)) else {
                 return Err(io::Error::other(format!("{RESTORE_REFUSED}: {cause}")));
             };

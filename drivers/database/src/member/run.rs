@@ -44,8 +44,8 @@ pub(super) async fn run(
         if !Arc::ptr_eq(&previous, &order) {
             member.pace.disturb();
         }
-        // Watch a clone, so that a new request for the same role stays unseen in `orders`, and cuts the next
-        // pause short.
+        // Watch for role changes on a clone of the receiver. A new desired state with the same role then
+        // stays unread in `orders`, and cuts the next pause short.
         let mut roles = orders.clone();
         let turn = tokio::select! {
             turn = member.turn(&order) => Some(turn),

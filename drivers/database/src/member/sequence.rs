@@ -41,7 +41,7 @@ pub(super) struct Sequence {
 }
 
 impl Sequence {
-    /// `data` is where the member's file system is mounted.
+    /// Tracks the sequence number in the member's file system, which is mounted at `data`.
     pub(super) fn new(data: &Path) -> Self {
         Self { file: data.join("sequence"), proof: Proof::default(), writing: None }
     }
@@ -50,8 +50,8 @@ impl Sequence {
         self.proof.reported()
     }
 
-    /// Queries the other members for the highest sequence number that they have stored. Waits for members
-    /// whose nodes are up.
+    /// Queries the other members for the highest sequence number that they have stored for this member. Waits
+    /// for those whose nodes are up.
     pub(super) async fn recall(
         &mut self,
         witnesses: &Witnesses,

@@ -18,7 +18,8 @@ use crate::{engine::Engine, witness::Witnesses};
 const ACCEPT_STALE: &str = "accept-older-data";
 /// Both engines keep this file beside their data while they run.
 const ENGINE_PID: &str = "run/pid";
-/// How long an unverified member has the choice of a primary wait for the other members' positions.
+/// How long a member whose log may lack acknowledged commits delays the choice of a primary, so that the
+/// other members can report their log positions.
 const COMPARED_WITHIN: Duration = Duration::from_secs(60);
 
 impl Member {
@@ -38,7 +39,7 @@ impl Member {
         }
         self.has_recalled = true;
         self.is_stale = self.sequence.is_stale(order.sequence)? && self.note().is_made;
-        // The marker counts only once, and only for data that is stale now.
+        // Always remove the administrator's override file, so that it applies only once, and only to data that is stale now.
         let is_accepted = fs::remove_file(self.place.dir().join(ACCEPT_STALE)).is_ok();
         if self.is_stale && is_accepted {
             tracing::warn!(database = %self.place.database, "an administrator accepted a member's older data");
@@ -51,7 +52,8 @@ impl Member {
         Ok(())
     }
 
-    /// Clears `is_unverified` when the comparison of logs has ended, or is impossible.
+    /// Clears `is_unverified`, the suspicion that the member's log lacks acknowledged commits, once its log
+    /// has been compared with the other members' or cannot be.
     pub(super) fn update_verification(
         &mut self,
         engine: &dyn Engine,
@@ -61,7 +63,8 @@ impl Member {
             return Ok(());
         }
         let is_over = match &order.role {
-            // Without a quorum no choice starts, and the primary stays halted until the quorum returns.
+            // A primary is verified once the members' logs were compared, or if it has no confirmed replica.
+            // The comparison needs a Raft quorum, so without one the primary stays halted.
             Role::Primary { confirmed, .. } => self.compared_since.is_some() || confirmed.is_empty(),
             Role::Halted => {
                 engine.end_timeline();

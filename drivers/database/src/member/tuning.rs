@@ -14,14 +14,15 @@ use tokio::{sync::watch, time::Instant};
 use super::Member;
 use crate::engine::Engine;
 
-/// Check periodically, because what a PostgreSQL replica needs also depends on its primary.
+/// Interval between checks for whether the engine needs a restart. They are periodic, because the settings
+/// that a PostgreSQL replica needs also depend on its primary.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Tuning {
     pub(super) settings: watch::Sender<Settings>,
-    /// The generation whose settings were applied last.
+    /// The generation of the database's spec whose settings were applied last.
     pub(super) configured: u64,
     pub(super) needs_restart: bool,
     /// Why the settings cannot be applied.
@@ -29,7 +30,7 @@ pub(super) struct Tuning {
     /// The engine's pid, the settings' generation and the time of the last attempt to apply them.
     checked: Option<(Pid, u64, Instant)>,
     has_other_limits: bool,
-    /// The engine answered the last check. One that has just restarted may not.
+    /// Whether the engine answered the last check for a needed restart. An engine that has just restarted may not answer.
     is_certain: bool,
 }
 

@@ -187,7 +187,8 @@ impl Member {
         let found = self.find_programs(order, &upgrade.to).await;
         match found {
             Ok(target) => Some(Rehearsal { id: upgrade.id, target, locale: order.locale.clone() }),
-            // The replicated state marks an upgrade as failed if its root cannot be built.
+            // Keep waiting while the city has not built the new version's root file system. If that build
+            // fails, the replicated state fails the upgrade.
             Err(_) if !order.built_versions.contains(&upgrade.to) => {
                 self.awaits_root_since = None;
                 None

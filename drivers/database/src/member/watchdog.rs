@@ -27,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of failed checks after which an engine counts as hung, late enough that a failover comes first.
 /// Checks are counted instead of time, so that a stall of the whole server counts once.
 const HUNG_AFTER_CHECKS: u32 = 4;
-/// Interval between checks for a deadlock. It is longer, because the evidence is weaker.
+/// Interval between checks for a deadlock. It is longer than that of the other checks, because the signs of a
+/// deadlock are less certain.
 const DEADLOCK_INTERVAL: Duration = Duration::from_secs(40);
 /// Clock ticks of 10 ms that a spinning thread uses within [`TIMEOUT`]. A starved thread is runnable too, but uses fewer.
 const SPINNING_TICKS: u64 = 20;
@@ -101,8 +102,8 @@ async fn is_listening(pid: Pid, kind: database::Engine) -> bool {
     !matches!(connected, Ok(Err(_)))
 }
 
-/// The counters of a main thread that stand still in a busy loop. Serving a connection raises them: the thread
-/// forks, or waits for the next one.
+/// Kernel counters of the engine's main thread that do not change while it is in a busy loop. A healthy
+/// thread raises them with each connection, when it forks or waits for the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pauses {
     pid: Pid,
@@ -122,7 +123,7 @@ impl Pauses {
         Some((Self { pid, sleeps: sleeps.trim().parse().ok()?, page_faults: field(10)? }, field(14)?))
     }
 
-    /// Returns the counters if the main thread only computes during `period`.
+    /// Returns the main thread's counters if it was in a busy loop throughout `period`.
     async fn if_spinning(pid: Pid, period: impl Future<Output = ()>) -> Option<Self> {
         let (before, ticks_before) = Self::of(pid)?;
         period.await;
@@ -131,21 +132,22 @@ impl Pauses {
     }
 }
 
-/// Detects a busy loop in the main thread. MariaDB recovers in that thread, but does not listen meanwhile.
+/// Detects a busy loop in the main thread of an engine that is listening. That excludes MariaDB's crash
+/// recovery, which runs in this thread before the engine listens.
 async fn find_spinning(site: &Site, kind: database::Engine) -> Option<Pauses> {
     let pauses = Pauses::if_spinning(process::find(&site.pid)?, sleep(TIMEOUT)).await?;
     is_listening(pauses.pid, kind).await.then_some(pauses)
 }
 
-/// Returns the engine's process if it neither answers a query nor works.
+/// Returns the engine's pid if it answers no query, and uses neither CPU nor disk.
 async fn find_deadlocked(engine: &dyn Engine, site: &Site) -> Option<Pid> {
     let pid = process::find(&site.pid)?;
     let is_silent = timeout(TIMEOUT, engine.transactions()).await.is_err();
     (is_silent && site.vitals().is_idle().await && !is_own_session_waiting(pid)).then_some(pid)
 }
 
-/// Whether a session of the platform waits for a lock or a replica, as PostgreSQL's process titles show. Queries
-/// queue behind that session. MariaDB's client replaces it instead.
+/// Whether the platform's own PostgreSQL session waits for a lock or a replica, according to the process titles. Later
+/// queries queue behind it, which is no deadlock. For MariaDB, the platform opens a new session instead.
 fn is_own_session_waiting(engine: Pid) -> bool {
     let processes = scp_sandbox::Group::of(engine).map(|it| it.processes()).unwrap_or_default();
     let title = |pid: Pid| fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok();
@@ -199,7 +201,7 @@ mod tests {
                     sleep(Duration::from_millis(20)).await;
                 }
             };
-            // The shell's start causes page faults.
+            // Let the shell finish starting first, because its page faults would count as progress.
             computes().await;
             assert_eq!(Pauses::if_spinning(pid, computes()).await.is_some(), is_spinning, "{script}");
             rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();

@@ -34,7 +34,7 @@ use crate::{
 
 /// Prefix of log lines: the time, and for a session its client's address and port.
 pub(super) const LOG_LINE_PREFIX: &str = "%m %q%r ";
-/// Name of the link in a member's runtime directory.
+/// Name of the symlink to the engine's log, in a member's runtime directory.
 const LOG_LINK: &str = "ack-guard-log";
 /// The field by which the proxy recognises the warning about a cancelled wait for a replica.
 const WARNING_FIELD: &[u8] = b"\0RSyncRepWaitForLSN\0";
@@ -50,7 +50,7 @@ static CANCELLED: LazyLock<Regex> = LazyLock::new(|| {
 /// The logs that connections are using, keyed by path.
 static LOGS: Mutex<BTreeMap<PathBuf, Weak<Mutex<Log>>>> = Mutex::new(BTreeMap::new());
 
-/// Enables the guard for new connections to this member.
+/// Enables the check for unacknowledged commits on new client connections to this member.
 pub(super) fn enable(site: &Site) -> io::Result<()> {
     let link = running(&site.run, site.database).join(LOG_LINK);
     if fs::read_link(&link).is_ok_and(|before| before == site.log) {
@@ -60,7 +60,8 @@ pub(super) fn enable(site: &Site) -> io::Result<()> {
     symlink(&site.log, link)
 }
 
-/// If the member in `dir` is PostgreSQL, guards the client connection that comes from the local port `port`.
+/// If the member in `dir` runs PostgreSQL, wraps a client's connection so that it reports no commit whose wait for a
+/// replica was cancelled. `port` is the connection's source port, which identifies it in the engine's log.
 pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     let Some(path) = found(fs::read_link(dir.join(LOG_LINK)))? else { return Ok(engine) };
     let mut logs = lock(&LOGS);
@@ -128,7 +129,8 @@ impl Log {
     }
 }
 
-/// Adds the ports of the warnings from `offset` on. Returns the offset after the last complete line.
+/// Scans the log from `offset` for warnings about a cancelled wait for a replica, and adds their clients'
+/// ports to `ports`. Returns the offset after the last complete line.
 fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
     offset = after_hole(file, offset);
     file.seek(SeekFrom::Start(offset))?;
@@ -150,14 +152,15 @@ struct Guarded {
     engine: Box<dyn Stream>,
     log: Arc<Mutex<Log>>,
     port: u16,
-    /// [`Log::losses`] when the session was last idle.
+    /// How many times log lines may have been lost ([`Log::losses`]), as of when this session was last idle.
     losses: u64,
     /// Whether the engine has reported that it is ready, and has received nothing since.
     is_idle: bool,
 }
 
 impl Guarded {
-    /// Disregards the lines that were lost while the session had no commit in progress.
+    /// Marks the session as busy. Log lines that were lost while it was idle are disregarded, because it had
+    /// no commit in progress then.
     fn begin_request(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.is_idle) {
             let mut log = lock(&self.log);
@@ -174,7 +177,8 @@ impl Guarded {
         if log.losses != self.losses {
             return Err(io::Error::other("the engine's log has lost lines"));
         }
-        // Let a response with the warning through: the proxy then ends the session and tells the client why.
+        // If the response itself contains the warning about the cancelled wait, let it through: the proxy
+        // then ends the session and tells the client why.
         if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
         }

@@ -51,7 +51,7 @@ impl Postgres {
         let timeline = files.last().and_then(|(name, _)| u32::from_str_radix(&name[..8], 16).ok());
         let Some(timeline) = timeline else { return Ok(None) };
         let Some(left_at) = self.left_at(timeline).await? else { return Ok(None) };
-        // The dump stops at the end of the log, and reports that as a failure.
+        // `pg_waldump` reports reaching the end of the WAL as a failure, so a failure is expected here.
         let dump = format!(
             "{} --path=/data/pg/pg_wal --timeline={timeline} --start={left_at} 2> /dev/null",
             self.program("pg_waldump")

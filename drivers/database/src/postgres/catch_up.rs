@@ -1,20 +1,21 @@
 //! Gives a standby archived WAL that its primary has removed, so that it need not be copied again.
 //!
-//! A segment ends in every minute with a write, so even a quiet primary retains only hours of WAL, or minutes on a small disk.
-//! A standby that cannot stream looks into `pg_wal` again, and the segments are put there.
+//! A WAL segment is closed in every minute that has a write, so even a quiet primary retains only hours of WAL, or
+//! minutes on a small disk. A standby that cannot stream looks into `pg_wal` again, and the segments are put there.
 
 use std::{fs, io, process::Stdio};
 
 use super::{Postgres, aside::file_of, history::number};
 use crate::engine::{Engine, read_end};
 
-/// Bounds for the number of segments in a batch, which otherwise takes a sixteenth of the disk.
+/// Bounds for the number of archived WAL segments that a standby gets in one batch. Within them, a batch
+/// takes a sixteenth of the disk.
 const SEGMENTS_MIN: u64 = 2;
 const SEGMENTS_MAX: u64 = 64;
 
-/// Returns the timeline whose WAL file holds a segment, according to the history of timeline `newest`. At a
-/// timeline switch, the new timeline's file has both parts; the old timeline's file may continue with
-/// transactions that the primary never had.
+/// Returns the timeline whose WAL file holds a segment, according to the history of timeline `newest`. The
+/// segment with a timeline switch is taken from the new timeline, whose file has the WAL from both before and
+/// after the switch. The old timeline's file may continue with transactions that the primary never had.
 fn timeline_of(segment: u64, newest: u32, history: &str) -> u32 {
     let mut ends = history.lines().filter_map(|line| {
         let mut fields = line.split('\t');
@@ -24,11 +25,12 @@ fn timeline_of(segment: u64, newest: u32, history: &str) -> u32 {
 }
 
 impl Postgres {
-    /// The segment that the primary has just refused, and the next ones.
+    /// Returns the next batch of WAL file names to fetch from the archive. It starts at the segment that,
+    /// according to the standby's log, the primary has already removed.
     pub(super) fn missing_segments(&self) -> Option<Vec<String>> {
         let log = String::from_utf8_lossy(&read_end(&self.site.log, 1 << 10).ok()?).into_owned();
         let first = number(log.rsplit_once(" has already been removed")?.0.rsplit(' ').next()?)?;
-        // A standby fetches the primary's history before it requests WAL.
+        // Find the primary's timeline in the local history files, which a standby fetches before it requests WAL.
         let dir = self.data().join("pg_wal");
         let timelines = fs::read_dir(&dir).ok()?.flatten().filter_map(|entry| {
             u32::from_str_radix(entry.file_name().to_str()?.strip_suffix(".history")?, 16).ok()

@@ -27,8 +27,8 @@ impl Postgres {
         let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
         write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
         let follows = mode == Mode::Replica { follows: true };
-        // Start with no confirming replicas, so that a promoted replica acknowledges no commit until it is
-        // told which replicas confirm.
+        // Start with an empty set of synchronous replicas. If this member is promoted, it then acknowledges
+        // no commit until it is told which replicas must confirm commits.
         self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
         let mark = self.data().join("standby.signal");
         match mode {
@@ -65,10 +65,10 @@ impl Postgres {
             ("max_wal_senders", "10".into()),
             ("hot_standby", "on".into()),
             ("wal_retrieve_retry_interval", "100ms".into()),
-            // A long interval is fine, because a flush is always reported immediately.
+            // A long interval between the standby's status reports is fine, because it always reports a WAL flush immediately.
             ("wal_receiver_status_interval", "4s".into()),
-            // Do not restart automatically: after a failed sync the page cache differs from the disk, which
-            // the member checks before each start.
+            // PostgreSQL must not restart by itself, because that would skip the disk check that precedes
+            // each start. After a failed sync, the page cache can show data that the disk lacks.
             ("restart_after_crash", "off".into()),
             // The default syncs each file, which takes minutes on a slow disk.
             ("recovery_init_sync_method", "syncfs".into()),

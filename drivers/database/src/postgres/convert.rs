@@ -48,7 +48,8 @@ const EVALUATING_TABLES: &str = "
 const OWN_PATH: &str = "SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off";
 
 impl Postgres {
-    /// Starts the former version, and refuses data for which `pg_upgrade` would run a tenant's code.
+    /// Starts the old PostgreSQL version, and fails if upgrading its data would make `pg_upgrade` run a
+    /// tenant's code as the superuser.
     pub(super) async fn check_for_pg_upgrade(&self) -> io::Result<()> {
         self.start(Mode::Primary).await?;
         for name in self.query("SELECT datname FROM pg_database WHERE datallowconn").await?.concat() {

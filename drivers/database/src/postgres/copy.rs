@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 impl Postgres {
     pub(super) async fn copy_primary(&self) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.site.data.join("new"));
-        // The disk has no space for two copies of the data.
+        // Delete the old data first, because the disk has no space for two copies.
         let _ = fs::remove_dir_all(self.data());
         let first = self.site.sandboxes.find(&self.site.name);
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;

@@ -4,8 +4,8 @@ use std::{io, path::Path};
 
 use super::{Postgres, column};
 
-/// The probe runs in the database `postgres`, which tenants cannot connect to. The lock timeout ends a probe
-/// that queues behind a waiting one.
+/// SQL of the health check's test write. It runs in the database `postgres`, which tenants cannot connect to.
+/// The lock timeout ends a probe that is blocked by an earlier, still waiting probe.
 const PROBE: &str = "
     SET lock_timeout = '3s'; SET client_min_messages = warning;
     CREATE TABLE IF NOT EXISTS public.scp_probe (id int PRIMARY KEY, at timestamptz);
@@ -36,8 +36,8 @@ impl Postgres {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = self.connect_to(socket, "postgres").await?;
         let id = column(&client, PROBE).await?.concat().parse::<u64>().ok();
-        // Keep a probe alone from making the backup close a WAL segment, or an idle database would write 16
-        // MiB a minute.
+        // If the probe is the only transaction since the last WAL switch, count it as already backed up. Otherwise
+        // probes would make the backup close a WAL segment, and an idle database would write 16 MiB a minute.
         let idle_snapshot = |next_id: u64| format!("{next_id}:{next_id}:");
         let mut saved = self.saved.lock().await;
         if let Some(id) = id.filter(|id| *saved == idle_snapshot(*id)) {

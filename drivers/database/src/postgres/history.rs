@@ -19,8 +19,8 @@ use crate::{
 
 const SEGMENTS_OF_A_FILE: u64 = 0x100;
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// SQL fragment that selects the archive's slot. Every member has this slot, and keeps it through restarts
-/// and a promotion.
+/// SQL fragment that selects the replication slot that retains WAL for the archive. Every member has this
+/// slot, and keeps it through restarts and a promotion.
 const ARCHIVE_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'scp_archive'";
 /// The end of a primary's WAL, or how far a standby has replayed.
 const POSITION: &str =
@@ -61,8 +61,8 @@ impl BackupSource for Postgres {
     }
 
     async fn retain_logs_after(&self, number: u64) -> io::Result<()> {
-        // Store the bound in the data directory, because the slot survives a rollback to release 0.2, whose
-        // configuration has no bound.
+        // Store the replication slot's WAL size limit in the data directory. The slot survives a rollback to
+        // release 0.2, whose configuration would leave it unlimited.
         let bound = format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{}'", self.slot_bound());
         let store_bound = || async {
             self.query(&bound).await?;
@@ -70,7 +70,7 @@ impl BackupSource for Postgres {
         };
         self.slots_bounded.get_or_try_init(store_bound).await?;
         let start = format!("'0/0'::pg_lsn + {}", number * SEGMENT_BYTES);
-        // Recreate a slot that has exceeded the bound, because it no longer retains any WAL.
+        // Recreate a replication slot that has exceeded `max_slot_wal_keep_size`, because such a slot retains no WAL.
         let retain = format!(
             "SELECT pg_drop_replication_slot(slot_name) {ARCHIVE_SLOT} AND restart_lsn IS NULL;
              SELECT pg_create_physical_replication_slot('scp_archive', true)
@@ -87,7 +87,8 @@ impl BackupSource for Postgres {
     }
 
     async fn write_marker(&self, value: u32) -> io::Result<()> {
-        // Write even while a nearly full disk keeps tenants from writing.
+        // Request a read-write transaction, so that the marker is written even while a nearly full disk makes
+        // the database read-only for tenants.
         let write = format!(
             "SET TRANSACTION READ WRITE;
              CREATE TABLE IF NOT EXISTS scp_restore_marker (id int PRIMARY KEY, value int);
@@ -130,7 +131,8 @@ impl BackupSource for Postgres {
     async fn recover(&self, how: &Recovery) -> io::Result<()> {
         let aside = how.aside.first().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
         let has_applied_all = match self.replay_archive(how.to, aside).await {
-            // Either nothing was committed after that time, or a file is missing.
+            // The WAL ended before the recovery target time: either nothing was committed after that time, or
+            // a WAL file is missing.
             Err(error) if error.to_string().contains("before configured recovery target") => {
                 how.complete_at.ok_or_else(ended_early)?;
                 self.replay_archive(None, None).await.map(|()| true)?
@@ -191,7 +193,7 @@ impl Postgres {
     async fn replay_archive(&self, to: Option<Timestamp>, timeline: Option<u32>) -> io::Result<()> {
         let until = to.map(|to| {
             let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(to.0) * 1_000_000).ok()?;
-            // During startup, PostgreSQL does not accept letters as time zones.
+            // Write the time zone as `+00`, because PostgreSQL does not accept `Z` during startup.
             let at = at.format(&Rfc3339).ok()?.replace('Z', "+00");
             Some(format!("recovery_target_time = '{at}'\n"))
         });
@@ -202,7 +204,7 @@ impl Postgres {
         // Name the target timeline, or recovery would follow those of later primaries.
         let timeline = timeline.map(|number| format!("recovery_target_timeline = '{number}'\n"));
         let until = until + &timeline.unwrap_or_default();
-        // As a hot standby, the engine would need the highest `max_connections` that the log has seen.
+        // Recover without hot standby mode, which would require the highest `max_connections` that is recorded in the WAL.
         let settings = format!(
             "restore_command = 'f=%f; zstd -dqf \"/data/restore/$(echo $f | tr . _).zst\" -o \"%p\"'\n\
              recovery_target_action = 'promote'\nhot_standby = off\n{until}"

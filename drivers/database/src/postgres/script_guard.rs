@@ -1,4 +1,4 @@
-//! Keeps a tenant's objects from capturing the script of an untrusted extension.
+//! Keeps a tenant's objects from hijacking the installation script of an untrusted extension.
 //!
 //! The script runs as the superuser, with the extension's schema on its search path, and tenants own that schema. A function,
 //! operator or type there could be a better match for a name in the script than the intended one. So the installation is refused
@@ -18,20 +18,22 @@ use tokio_postgres::Client;
 
 use super::column;
 
-/// Statements that lock the catalogs. Revoking `CREATE` would not suffice, because the schema's owner can
-/// grant it again.
+/// Statements that lock the system catalogs, so that tenants cannot create objects during an installation.
+/// Revoking `CREATE` would not suffice, because the schema's owner can grant it again.
 const LOCK: &str = "SET LOCAL lock_timeout = '1s';
     LOCK pg_namespace, pg_proc, pg_operator, pg_type, pg_attribute, pg_cast IN SHARE ROW EXCLUSIVE MODE";
 const WRITERS: &str = "
     SELECT transactionid FROM pg_locks JOIN pg_stat_activity USING (pid)
     WHERE locktype = 'transactionid' AND granted AND datname = current_database() AND pid <> pg_backend_pid()";
-/// PostGIS's updates find such functions in any schema, and paste their schemas and definitions into statements.
+/// Query for a tenant's function whose name marks it as deprecated by PostGIS. It would allow SQL injection: PostGIS's
+/// update scripts find such functions in any schema, and paste their schemas and definitions into statements.
 const REWRITTEN_BY_POSTGIS: &str = "
     SELECT p.oid::regprocedure FROM pg_proc p JOIN pg_roles r ON r.oid = proowner AND NOT rolsuper
     WHERE proname ~ 'deprecated.by.postgis' LIMIT 1";
-/// The objects that a name can resolve to, and whether using one can run a tenant's code. A call with one argument can also
-/// resolve to a cast to the type of that name, except to a row type. A row type and its array type run code through casts and
-/// through the types of columns, such as domains; then the row type is listed for both.
+/// Query for the objects that a name in a script can resolve to, and whether using each can run a tenant's
+/// code. Types are included, because a call with one argument can resolve to a cast to the type of that name
+/// (unless it is a row type). A row type or its array type can run code through casts and through column
+/// types such as domains; in both cases the query lists the row type.
 const OBJECTS: &str = "
     WITH casts AS (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast)
     SELECT proname, pronamespace, proowner, true FROM pg_proc
@@ -44,7 +46,7 @@ const OBJECTS: &str = "
             WHERE c.typtype <> 'e' OR c.oid IN (TABLE casts)))";
 const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum number of objects that a refusal names, so that a clipped report still has the remedy.
+/// Maximum number of objects listed in the error message, so that its advice is not cut off when the message is truncated.
 const NAMED_MAX: usize = 10;
 
 /// Returns the start of a query that defines `needed`: the extension and all extensions that it requires.
@@ -62,7 +64,8 @@ fn with_needed(extension: &str) -> String {
     )
 }
 
-/// Guards an installation. Call it in that transaction, at `READ COMMITTED`, with only `pg_catalog` on the search path.
+/// Keeps a tenant's objects from hijacking an extension's installation script. Call it in the installing
+/// transaction, at `READ COMMITTED`, with only `pg_catalog` on the search path.
 pub(super) async fn protect(
     client: &Client,
     scripts: &Path,
@@ -70,7 +73,7 @@ pub(super) async fn protect(
     schema: &str,
 ) -> io::Result<()> {
     let needed = with_needed(extension);
-    // Tenants can install trusted extensions themselves.
+    // Only untrusted extensions need the guard, because tenants can install trusted ones themselves.
     let untrusted = format!("{needed} SELECT name FROM needed WHERE NOT trusted AND NOT installed");
     if column(client, &untrusted).await?.is_empty() {
         return Ok(());
@@ -83,8 +86,8 @@ pub(super) async fn protect(
     check_objects(client, scripts, extension, schema, Step::Install).await
 }
 
-/// Waits for open transactions. PostgreSQL releases a catalog's lock before the commit, so one may already
-/// have created an object.
+/// Waits for open transactions, which may have created objects that are not visible yet. Locking the catalogs
+/// does not wait for them, because PostgreSQL releases a catalog's lock before the commit.
 async fn wait_for_writers(client: &Client) -> io::Result<()> {
     let until = Instant::now() + WRITERS_END_WITHIN;
     let mut open = column(client, WRITERS).await?;
@@ -135,7 +138,8 @@ pub(super) async fn check_objects(
         return Ok(());
     }
     let composable = column(client, &format!("{objects} AND runs_code")).await?;
-    // An update can run any of the scripts. The empty version selects them all, because no script has it.
+    // An update can run any of the extension's scripts, so check them all. An empty version does that,
+    // because a version without its own script selects all scripts.
     let version = match step {
         Step::Install => "version",
         Step::Update => "''",
@@ -153,9 +157,9 @@ pub(super) async fn check_objects(
     )))
 }
 
-/// Returns those of `names` that the scripts of `versions` use. Each version is `NAME--VERSION`; one without
-/// its own script is installed through the scripts of earlier versions. A script with dynamic SQL uses all of
-/// `composable`.
+/// Returns those of `names` that the extension scripts for `versions` (each `NAME--VERSION`) use. For a version without
+/// its own script, all of the extension's scripts are searched, because it is installed through earlier versions. A
+/// script with dynamic SQL can build any name, so it counts as using all of `composable`.
 fn used_by_scripts(
     dir: &Path,
     names: &BTreeSet<String>,

@@ -13,11 +13,11 @@ use super::Postgres;
 pub(super) const OWN_SESSIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c log_min_duration_statement=-1 -c timezone=UTC -c datestyle=ISO,MDY";
 
-/// Settings that are read at the start only, with the offsets at which `pg_control` has the primary's values. No SQL function
-/// returns those.
+/// Settings that take effect only at startup, and that a standby must not set lower than its primary. Each
+/// has the offset in `pg_control` of the primary's value, which no SQL function returns.
 const LIMITS: [(&str, u64); 2] = [("max_connections", 180), ("max_locks_per_transaction", 196)];
 const LOCKS_DEFAULT: u64 = 64;
-/// The layouts of `pg_control` that have those offsets: PostgreSQL 13 to 16, and 17.
+/// The `pg_control` versions for which the offsets in `LIMITS` are valid: PostgreSQL 13 to 16, and 17.
 const CONTROL_VERSIONS: [u32; 2] = [1300, 1700];
 const CONTROL_VERSION_OFFSET: u64 = 8;
 

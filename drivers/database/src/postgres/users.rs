@@ -23,12 +23,13 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> St
     let changes = match known.remove(user) {
         Some(before) if before == present => String::new(),
         Some(_) => format!("ALTER ROLE {name} LOGIN PASSWORD {password};"),
-        // Objects that any user creates belong to all users.
+        // Make the user act as the shared owner role, so that the objects it creates belong to all users.
         None => format!(
             "CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}; ALTER ROLE {name} SET role = '{OWNERS}';"
         ),
     };
-    // After a cancelled password rotation, keep the second role, because its clients have the right password.
+    // After a cancelled password rotation, keep the role that holds the old password, because that password
+    // is the current one again and clients use the role.
     let kept = known.get(&second).is_some_and(|it| it == present).then_some(present);
     let Some(former) = verifiers.next().or(kept) else { return changes };
     let verb = if known.remove(&second).is_some() { "ALTER" } else { "CREATE" };
@@ -64,7 +65,7 @@ impl Postgres {
         Ok(known.into_keys().collect())
     }
 
-    /// Drops a role. Its objects pass to all users, and its privileges are revoked.
+    /// Drops a role. Its objects pass to the owner role that all users share, and its privileges are revoked.
     pub(super) async fn drop_role(&self, role: &str) -> io::Result<()> {
         let (literal, name) = (escape_literal(role), escape_identifier(role));
         self.query(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await?;
@@ -77,7 +78,8 @@ impl Postgres {
                 OR oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = {}::regrole)",
             escape_literal(&name)
         );
-        // Tenants can set other defaults for their databases. Without a timeout, their locks would stall the member.
+        // Set the transaction mode, role and lock timeout explicitly, because tenants can change these
+        // defaults for their databases. Without a timeout, their locks would stall the member.
         let release = format!(
             "SET TRANSACTION READ WRITE; SET ROLE NONE; SET lock_timeout = '1s';
              REASSIGN OWNED BY {name} TO {OWNERS}; DROP OWNED BY {name}"

@@ -10,7 +10,7 @@ use crate::{
     route::{Clients, Leads, Route},
 };
 
-/// Separates the turns of the client and of the engine.
+/// Byte that splits the fuzz input into chunks, which the client and the engine send alternately.
 const TURN: u8 = 0xa5;
 
 fn saying(bytes: &[u8]) -> Wire {
@@ -43,7 +43,8 @@ pub async fn conversation(bytes: &[u8]) {
     }
 }
 
-/// Relays the turns through a session. The engine's last turn answers the proxy's queries before a handover.
+/// Relays `turns`, the chunks that client and engine send alternately, through a session. The engine's last
+/// chunk answers the proxy's queries before a handover.
 async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) {
     let Some((last, turns)) = turns.split_last() else { return };
     for (number, turn) in turns.iter().enumerate() {

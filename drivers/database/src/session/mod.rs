@@ -33,9 +33,10 @@ use crate::{
 
 const LOGIN_WITHIN: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
-/// A session that never pauses is moved after this long, between any two transactions.
+/// How long a handover waits for the client to pause. After that, the session moves to the next member
+/// between any two transactions.
 const PAUSE_WITHIN: Duration = Duration::from_millis(700);
-/// Recheck interval: whatever keeps a session from moving, such as a lock, may end.
+/// Interval between attempts to move a session to the next member. An obstacle, such as a held lock, may have ended meanwhile.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// Time limit for moving a session. It is longer than a new client waits, because an idle session loses
 /// nothing by waiting.
@@ -182,14 +183,15 @@ impl Ends {
             if client.is_closed || engine.has_ended && client.is_sent() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            // The client may still be waiting for its responses.
+            // The client has finished sending. Close only the direction towards the engine, because the
+            // client may still be waiting for responses.
             if client.has_ended && engine.is_sent() && !engine.is_closed {
                 engine.close().await?;
             }
             poll_fn(|context| {
                 let mut went_on = client.poll_send(context) | engine.poll_send(context);
-                // Return now, or a fast client's next request would pass before its response is flushed, and
-                // the chance to move the session would be missed.
+                // Return before reading more. Otherwise a fast client's next request would be forwarded
+                // first, and the idle moment in which the session can move to another member would be missed.
                 if is_stopping && went_on {
                     return Poll::Ready(());
                 }

@@ -69,8 +69,8 @@ impl Wire {
         }
     }
 
-    /// Upgrades the connection to TLS. Bytes already received count as its handshake, never as encrypted
-    /// data.
+    /// Upgrades the connection to TLS. Bytes that are already buffered are fed to the TLS handshake, so that
+    /// plain text is never mistaken for data that arrived encrypted.
     pub(super) async fn encrypt(&mut self, certificate: &Certificate) -> io::Result<()> {
         self.send().await?;
         let (from, to) = tokio::io::split(std::mem::replace(&mut self.stream, Box::new(tokio::io::empty())));

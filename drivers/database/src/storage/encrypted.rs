@@ -9,7 +9,7 @@
 //! # Guarantees
 //! - A wrong key mounts nothing: the kernel compares it with the directory's policy.
 //! - A conversion leaves the old image untouched until one rename replaces it with a complete, synced copy.
-//! - A tool outlives a cancelled turn and a crash of `scpd`. Those that write to the image therefore hold its `flock`.
+//! - A tool outlives a cancelled caller and a crash of `scpd`. Those that write to the image therefore hold its `flock`.
 
 use std::{
     fs, io,
@@ -42,12 +42,12 @@ const SPARE_BYTES: u64 = 256 << 20;
 const DETACH_POLLS: u32 = 50;
 const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Where the file system's root is mounted for a moment.
+/// The temporary mount point of the file system's root, which is used until the encrypted directory is bind-mounted at `at`.
 pub(super) fn root_of(at: &Path) -> PathBuf {
     at.with_extension("root")
 }
 
-/// Where a conversion mounts the new disk.
+/// The mount point of the new disk while an unencrypted disk is converted to an encrypted one.
 pub(super) fn copy_of(at: &Path) -> PathBuf {
     at.with_extension("copy")
 }
@@ -270,7 +270,7 @@ mod tests {
         storage::release(&at).await.unwrap();
         assert!(has_marker(&image));
 
-        // An earlier attempt was interrupted, and the next one finds the disk in use.
+        // Simulate the leftover of an interrupted conversion, and then a conversion that fails because the disk is in use.
         assert!(!storage::ensure(&disk).await.unwrap().is_encrypted);
         fs::write(unfinished(&image), "half").unwrap();
         let in_use = fs::File::open(&file).unwrap();

@@ -16,7 +16,7 @@ use crate::lock;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// Returns the city's current setting, with its login unsealed.
+/// A function that returns the city's current proxy setting, with the login decrypted.
 pub type Source = Box<dyn Fn() -> Option<OutboundProxy> + Send>;
 
 /// The source of the proxy setting. Like the environment, it applies to the whole process.
@@ -26,7 +26,7 @@ pub fn follow(source: Option<Source>) {
     *lock(&SOURCE) = source;
 }
 
-/// The city's setting, without the fallback to the environment.
+/// The city's proxy setting, without the fallback to environment variables.
 pub fn setting() -> Option<OutboundProxy> {
     lock(&SOURCE).as_ref().and_then(|read| read())
 }

@@ -3,7 +3,7 @@
 
 use std::process::{Command, ExitCode};
 
-/// Names the test in the process that runs it.
+/// The environment variable that tells a child process which test to run.
 const INSIDE: &str = "SCP_TEST_INSIDE";
 
 #[derive(Clone, Copy)]

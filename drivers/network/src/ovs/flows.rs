@@ -18,7 +18,8 @@ fn field(end: &str, address: IpAddr) -> String {
     format!("tun_{}{end}", if address.is_ipv4() { "" } else { "ipv6_" })
 }
 
-/// Replaces table 0. Without members, nothing passes in either direction.
+/// Returns the changes that replace table 0, which admits VXLAN from the city's members. Without members,
+/// nothing passes in either direction.
 pub(super) fn admit(members: &BTreeSet<IpAddr>) -> Vec<String> {
     let mut flows = vec!["delete table=0".to_owned()];
     flows.extend(members.iter().map(|member| {

@@ -9,7 +9,7 @@
 //!
 //! # Guarantees
 //! - Flows are lost when Open vSwitch restarts, and the bridge then drops everything. [`TunnelLayer::prepare`] notices that.
-//! - While Open vSwitch hangs, a round of the driver waits for it once, and still applies the routers' rules.
+//! - While Open vSwitch hangs, each reconciliation waits for it once, and still applies the routers' rules.
 //! - A port's flows are removed before the port, so none leads to a later port with the same number.
 //!
 //! # Caveats
@@ -43,10 +43,11 @@ const BRIDGE: &str = "scp-tunnels";
 const VXLAN: &str = "scp-vxlan";
 /// Timeout option for the tools, which would otherwise wait forever for a hung daemon.
 const TIMEOUT: &str = "--timeout=30";
-/// Timeout for requests that cost the daemons no work. Changes of security groups wait this long while one
-/// hangs.
+/// Timeout for trivial requests, which check that Open vSwitch responds. While one of its daemons hangs,
+/// changes of security groups are delayed by this long.
 const PROBE_TIMEOUT: &str = "--timeout=10";
-/// Minimum uptime: earlier after a boot, Open vSwitch 3.1.0 starts no threads for the kernel's datapath.
+/// Minimum uptime of the server before the kernel's datapath is used. If Open vSwitch 3.1.0 opens it earlier,
+/// it starts no threads for it.
 const UPTIME_S_MIN: u64 = 10;
 /// sFlow samples one in this many frames, as Open vSwitch does by default.
 const SAMPLING: u32 = 400;
@@ -122,7 +123,7 @@ fn remove_ports(ids: &[u32]) -> Result<(), NetworkError> {
     vsctl(&commands.join(" -- ")).map(drop)
 }
 
-/// Removes the bridge, which frees the VXLAN port for the kernel's devices.
+/// Removes the Open vSwitch bridge, which frees VXLAN's UDP port for the kernel's VXLAN devices.
 pub(crate) fn remove_bridge() -> Result<(), NetworkError> {
     check_running().map_err(NetworkError::Lacks)?;
     vsctl(&format!("--if-exists del-br {BRIDGE}")).map(drop)
@@ -154,7 +155,7 @@ fn listing() -> String {
     format!("{}{flows:?}", settings.unwrap_or_default())
 }
 
-/// Rejects a mirror interface that the bridge would take away from the server.
+/// Rejects a mirror interface that the server itself uses, because adding it to the bridge would take it away from the server.
 fn check_mirror(name: &str) -> Result<(), NetworkError> {
     let rows = seen::links()?;
     let is_used = |row: &LinkRow| {
@@ -199,7 +200,8 @@ impl Ovs {
         let datapath =
             device.map(|row| vsctl(&format!("--if-exists get bridge {} datapath_type", row.name())));
         let found = if datapath.is_some_and(|it| it.is_ok_and(|it| it.trim() == "netdev")) {
-            // The userspace datapath does not complete checksums, so the routers' links have to.
+            // Require ethtool to turn off checksum offload on the routers' links, because the userspace
+            // datapath does not complete checksums.
             tools::run("ethtool", &["--version"], "").map_err(|_| missing::program("ethtool", "ethtool"))?;
             TunnelBackEnd::OvsUserspace
         } else if Path::new("/sys/module/openvswitch").exists() {

@@ -31,12 +31,12 @@ use crate::{
 pub(crate) const PROBE_PORT: u16 = 5302;
 /// The VXLAN header of a tunnel probe. Its network identifier is above [`NetNumber::MAX`].
 pub(crate) const TUNNEL_PROBE: u64 = 0x0800_0000_ffff_ff00;
-/// Probes are sent once in this many rounds.
+/// Firewall probes are sent once in this many probe rounds, which are `PROBE_INTERVAL` apart.
 const SEND_EVERY: u32 = 4;
 /// Number of consecutive failed local probes after which a path counts as blocked.
 const FAILURES_MIN: u32 = 2;
-/// Number of rounds without a peer's probe after which the path counts as blocked. The peer's rounds may be
-/// slower than this node's.
+/// Number of probe rounds without a packet from a peer after which the path counts as blocked. It is
+/// generous, because the peer may probe more slowly than this node.
 const SILENT_ROUNDS_MIN: u32 = 4 * SEND_EVERY;
 /// Timeout of a local probe, which does not leave the server.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(300);
@@ -51,7 +51,7 @@ pub(super) struct Firewall {
     blocked: Vec<Blocked>,
 }
 
-/// Rounds since the last probe of each size from a peer.
+/// For each packet size, the number of probe rounds since a probe last arrived from a peer.
 #[derive(Debug, Default)]
 struct Silence {
     small: u32,
@@ -127,7 +127,7 @@ impl Firewall {
     }
 }
 
-/// This node's predecessors and successors among the nodes that have ports behind the same router.
+/// This node's predecessors and successors in the probe rings. The nodes that have ports behind the same router form one ring.
 fn neighbours(round: &ProbeRound, own: IpAddr) -> (BTreeSet<IpAddr>, BTreeSet<IpAddr>) {
     let (mut predecessors, mut successors) = (BTreeSet::new(), BTreeSet::new());
     for router in round.order.routers.values().filter(|router| router.lan.is_none()) {
@@ -157,7 +157,7 @@ fn is_forwarded(router: NetNumber) -> io::Result<bool> {
     let receiver = UdpSocket::bind((to, PROBE_PORT))?;
     receiver.set_read_timeout(Some(ARRIVES_WITHIN))?;
     let [node_mac, router_mac] = [End::Node, End::Router].map(|end| names::transit_mac(router, end));
-    // The next address of the transit link is unused.
+    // As the source, use the transit link's next address, which is unused.
     let packet = empty_datagram(Ipv4Addr::from(u32::from(to) + 1), to);
     let frame: [&[u8]; 4] = [&node_mac, &router_mac, &[8, 0], &packet];
     let sender = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
@@ -174,7 +174,7 @@ fn empty_datagram(from: Ipv4Addr, to: Ipv4Addr) -> Vec<u8> {
     [header, [PROBE_PORT, PROBE_PORT, 8, 0].map(u16::to_be_bytes).concat()].concat()
 }
 
-/// Another program's filter chain at a hook, preferably one whose policy is to drop.
+/// Returns another program's filter chain at a netfilter hook, preferably one whose policy is to drop.
 fn foreign_chain(hook: &str) -> Option<String> {
     let listing = tools::run("nft", &["-j", "list", "chains"], "").unwrap_or_default();
     let listing: Value = serde_json::from_str(&listing).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Probes of the paths that the driver's own configuration cannot guarantee: uplinks, and other programs' firewalls.
 //!
-//! Verdicts count rounds, not seconds, so a stalled process draws no conclusion from the time that it lost. While nothing
-//! changes and nothing is blocked, a round starts no program.
+//! Probes run in periodic rounds. Their thresholds count rounds, not seconds, so a stalled process draws no conclusion
+//! from the time that it lost. While nothing changes and nothing is blocked, a round starts no program.
 
 pub(crate) mod firewall;
 mod uplinks;
@@ -12,10 +12,10 @@ use scp_model::network::{node::NodeNetwork, uplink::UplinkState};
 
 use crate::{NetworkError, driver::Shared};
 
-/// The pause between two rounds, which the thresholds assume.
+/// The pause between two rounds of probes. The failure thresholds count rounds, and so assume this interval.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The input of one round.
+/// The input of one round of probes.
 #[derive(Debug, Clone)]
 pub struct ProbeRound {
     /// The desired state that was applied last.
@@ -26,10 +26,10 @@ pub struct ProbeRound {
     pub peers: BTreeSet<IpAddr>,
 }
 
-/// The verdicts after a round.
+/// The state of uplinks and firewalls, as determined after a round of probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Probed {
-    /// Uplink states in the order of [`NodeNetwork::uplinks`]; `None` until there have been enough rounds.
+    /// Uplink states in the order of [`NodeNetwork::uplinks`]; `None` until an uplink has been probed often enough.
     pub uplinks: Vec<Option<UplinkState>>,
     pub blocked: Vec<Blocked>,
 }
@@ -43,7 +43,7 @@ pub enum Blocked {
     Resolver {
         chain: String,
     },
-    /// With `is_size_limited`, small packets arrive and full-size packets do not.
+    /// Tunnel probes from a peer do not arrive. With `is_size_limited`, only the full-size packets are lost.
     Tunnel {
         from: IpAddr,
         is_size_limited: bool,

@@ -21,8 +21,8 @@ use crate::{
 
 /// Number of consecutive equal probe results needed to decide an uplink's state.
 const VERDICT_ROUNDS: u32 = 4;
-/// The rounds after a takeover or an interruption in which an address is announced again. They span two minutes, because
-/// a switch port can discard frames long after it has a carrier (spanning tree, LACP).
+/// The probe rounds in which a floating IP is announced again, counted from its takeover or a link interruption. They
+/// span two minutes, because a switch port can discard frames long after it has a carrier (spanning tree, LACP).
 const ANNOUNCE_ROUNDS: [u32; 9] = [1, 2, 3, 5, 8, 12, 20, 30, 40];
 
 #[derive(Debug, Default)]
@@ -36,11 +36,11 @@ pub(super) struct Uplinks {
 struct History {
     rounds: u32,
     last: Option<UplinkState>,
-    /// Number of consecutive rounds with the outcome `last`.
+    /// Number of consecutive probes with the outcome `last`.
     streak: u32,
-    /// The kernel's count of carrier changes, which also shows an interruption between two rounds.
+    /// The kernel's count of carrier changes, which also reveals a link interruption between two probes.
     carrier_changes: String,
-    /// For each address that this node holds, the rounds since its takeover or the last interruption.
+    /// For each floating IP that this node holds, the number of probe rounds since its takeover or the last link interruption.
     ages: BTreeMap<Ipv4Addr, u32>,
 }
 
@@ -87,7 +87,8 @@ impl Uplinks {
 fn probe_gateway(uplink: &Uplink, row: &LinkRow, speaker: Speaker) -> UplinkState {
     let is_foreign = |gateway: &Ipv4Addr| row.addresses().all(|(address, _)| address != *gateway);
     let Some(gateway) = uplink.gateway.filter(is_foreign) else { return UplinkState::Working };
-    // Routers ignore a sender from another subnet, but answer one without an address (RFC 5227).
+    // Send ARP from an address in the gateway's subnet, or else from none. Routers ignore a sender from
+    // another subnet, but answer one without an address (RFC 5227).
     let in_subnet = row.addresses().find_map(|(address, prefix)| match address {
         IpAddr::V4(own) if IpRange::around(address, prefix).ok()?.contains(gateway.into()) => Some(own),
         IpAddr::V4(_) | IpAddr::V6(_) => None,

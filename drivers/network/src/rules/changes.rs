@@ -17,7 +17,7 @@ use crate::{golden::shop, tools};
 /// Number of cases, each of which runs nft six times.
 const CASES: u32 = 20;
 
-/// Generates routers that overlap as much as two consecutive desired states do.
+/// Generates random routers that are as similar to each other as two consecutive desired states are.
 fn router() -> impl Strategy<Value = Router> {
     let rule = (1u16..4, 0u128..3).prop_map(|(port, group)| Rule {
         protocol: Protocol::Tcp { first: port, last: port },
@@ -51,7 +51,7 @@ fn router() -> impl Strategy<Value = Router> {
 
 /// The listing after loading these scripts in order, in a temporary network namespace.
 fn listed(scripts: &[&str]) -> Vec<String> {
-    // Load each separately: nft treats all that it reads together as one step.
+    // Load each script separately, because nft treats all input of one run as one transaction.
     let dir = tempfile::tempdir().expect("there is room for rules");
     let mut command = String::from("set -e; ");
     for (place, script) in scripts.iter().enumerate() {

@@ -86,7 +86,7 @@ impl Kept {
         tools::run("nft", &["-f", "-"], &format!("{others}{}", wanted.whole())).map(drop)
     }
 
-    /// Removes all our rules, from a table that coexists with others.
+    /// Removes our table `inet scp`, and leaves other programs' tables alone.
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
         self.loaded = None;
         // Create the table first, because deleting a missing one fails.

@@ -13,7 +13,7 @@ use crate::{
     names::{self, GATEWAY_MAC, LAN, METADATA},
 };
 
-/// The mark of packets that come from the LAN.
+/// The packet mark (fwmark) of traffic that comes from the LAN.
 const FROM_LAN_MARK: &str = "0x4";
 
 /// Whether the guests lease their addresses from the LAN's own DHCP server.
@@ -64,7 +64,7 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
     close_servers(inet, lan);
 }
 
-/// Adds the rules that implement [`Lan::blocker`].
+/// Adds the rules that restrict bridged guests' connections to the city's servers, as [`Lan::blocker`] specifies.
 fn close_servers(inet: &mut Table, lan: &Lan) {
     inet.set("servers", "type ipv4_addr")
         .extend(lan.servers.iter().map(|at| (at.to_string(), String::new())));

@@ -1,4 +1,4 @@
-//! nftables tables as data, so that small changes are applied incrementally and only untrusted rules are fully reloaded.
+//! nftables tables as data, so that small changes are applied incrementally and only rules in an unknown state are fully reloaded.
 
 #[cfg(test)]
 mod changes;
@@ -106,7 +106,7 @@ impl Ruleset {
         text
     }
 
-    /// The commands that turn an untouched `old` into this ruleset; empty if nothing differs.
+    /// The commands that turn `old` into this ruleset, provided that no other program has changed it. Empty if nothing differs.
     pub(crate) fn changes(&self, old: &Self) -> String {
         let mut text = String::new();
         for (name, table) in &self.0 {

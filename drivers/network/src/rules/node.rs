@@ -77,7 +77,8 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
         outgoing.push(format!("udp dport {TUNNEL_PORT} oifname != \"{WIREGUARD}\" drop"));
     }
     if around.has_ovs {
-        // The server itself would receive the frames of a port that Open vSwitch has not taken.
+        // Drop traffic from a tenant network's link that is not attached to Open vSwitch, because the server
+        // itself would receive it.
         incoming.push(format!("iifname \"{OVS_PORT_PREFIX}*\" drop"));
     }
     let hook = "type filter hook prerouting priority raw; policy accept;";
@@ -87,7 +88,8 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
 
     let input = "type filter hook input priority filter; policy accept;";
     table.chain("input", Chain::hooked(input, input_rules(&received)));
-    // A tunnel probe passes all other tables as VXLAN, and is only then redirected to its receiver.
+    // Redirect tunnel probes to their receiver in the very last chain, so that all other firewall tables
+    // first see them as ordinary VXLAN.
     let last = "type filter hook input priority 1000000; policy accept;";
     let probe = format!("{received} @th,64,64 {TUNNEL_PROBE:#x} udp dport set {PROBE_PORT}");
     table.chain("probes", Chain::hooked(last, vec![probe]));
@@ -124,8 +126,8 @@ fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
 
 type TenantRules = fn(&Tenant) -> Vec<String>;
 
-/// Three chains for each project, found by the transit links of its routers. Inbound and outbound connections are counted
-/// apart, so that a flood from outside does not keep the project's guests from connecting.
+/// Adds three chains for each project; a packet's transit link selects the project. Inbound and outbound connections
+/// are counted separately, so that a flood from outside does not keep the project's guests from connecting.
 fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
     let limit = |tenant: &Tenant| vec![format!("ct count over {} drop", tenant.connections_max)];
     let allowed = |tenant: &Tenant| {
@@ -189,9 +191,10 @@ fn replies_then_limit() -> Vec<String> {
 fn from_guests() -> Vec<String> {
     let mut rules = replies_then_limit();
     rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
-    // The chain `to_own` has already dropped packets to the address's other ports.
+    // Accept traffic to the server's own floating IP. The chain `to_own` has already dropped packets to ports
+    // that are not configured.
     rules.push("ip daddr @own accept".into());
-    // This also covers an address that the server got after these rules were made.
+    // Block the platform's ports at any address, including one that the server gets after these rules are loaded.
     rules.push(format!("{TO_PLATFORM_PORT} drop"));
     rules.extend(["jump perimeter".into(), "drop".into()]);
     rules
@@ -199,7 +202,8 @@ fn from_guests() -> Vec<String> {
 
 fn forward_rules(opened: &BTreeSet<String>) -> Vec<String> {
     let mut rules = vec![
-        // The forwarding probe. Routers drop what guests send to transit addresses.
+        // Accept the probe that tests whether the server forwards packets. Guests cannot use this rule,
+        // because routers drop what they send to transit addresses.
         format!(
             "iifname \"{TRANSIT_PREFIX}*\" oifname \"{TRANSIT_PREFIX}*\" ip daddr {TRANSIT} udp dport {PROBE_PORT} accept"
         ),
@@ -214,8 +218,8 @@ fn forward_rules(opened: &BTreeSet<String>) -> Vec<String> {
 
 fn to_outside() -> Vec<String> {
     let mut rules = replies_then_limit();
-    // After the address has moved here, a guest may send first on an existing connection whose client only
-    // listens. Accept such packets; they cannot open a connection.
+    // After a floating IP has moved to this node, the first packet seen of an existing connection may be the
+    // guest's, if its client only receives. Accept such ACK packets; they cannot open a connection.
     rules.push(format!(
         "ip saddr . tcp sport @forwarded tcp flags & (syn | ack) == ack ip daddr != @servers \
          ip daddr != {{ {TRANSIT}, 169.254.0.0/16 }} accept"

@@ -41,13 +41,13 @@ fn family(range: IpRange) -> &'static str {
     if range.is_ipv4() { "ip" } else { "ip6" }
 }
 
-/// The ranges that no other one covers: an interval set refuses overlaps.
+/// Returns the ranges that are not contained in another range, because an nftables interval set refuses overlaps.
 pub(super) fn outermost(ranges: impl Iterator<Item = IpRange>) -> Vec<IpRange> {
     let all: BTreeSet<IpRange> = ranges.collect();
     all.iter().copied().filter(|range| !all.iter().any(|it| it != range && it.covers(*range))).collect()
 }
 
-/// Adds a chain that is named after its rules, and returns the verdict that leads there.
+/// Adds a chain whose name is derived from its rules, and returns the nftables verdict that jumps to it.
 fn jump_to(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
     let name = format!("{prefix}_{:032x}", names::digest(rules.join("\n").as_bytes()));
     table.chain(&name, Chain::new(rules));
@@ -63,7 +63,7 @@ fn add_addresses(table: &mut Table, name: &str, addresses: impl Iterator<Item = 
 
 fn gateways(router: &Router) -> impl Iterator<Item = IpAddr> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
-    // The gateway of a bridged subnet is the LAN's own.
+    // On a bridged subnet, the gateway address belongs to the LAN's router, so our router uses the metadata address instead.
     let own = |gateway| if router.lan.is_some() { METADATA.into() } else { gateway };
     subnets.map(move |subnet| own(subnet.gateway)).chain([GATEWAY_LINK_LOCAL.into()])
 }
@@ -184,7 +184,8 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
         });
     }
     rules.push(format!("meta mark {PASS_MARK} accept"));
-    // The router has reassembled the packet, and the verdict on its first fragment decides.
+    // Accept later fragments, which have no port numbers. The router has already reassembled the packet once,
+    // and filtering its first fragment decides whether it arrives.
     rules.extend(lines("ip frag-off & 0x1fff != 0 accept\nfrag frag-off != 0 accept"));
     let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
     rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
@@ -206,7 +207,7 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
             let broadcasts: String = subnets.map(|subnet| format!(", {}", subnet.range.last())).collect();
             rules.push(format!("ip daddr != {{ 224.0.0.0/4, 255.255.255.255{broadcasts} }} return"));
             // Accept IGMP, because switches stop sending a multicast group to hosts that miss their queries.
-            // Accept later fragments, because the first fragment decides.
+            // Accept a packet's later fragments, because they are useless if its first fragment is dropped.
             rules.extend(lines("ip protocol igmp accept\nip frag-off & 0x1fff != 0 accept"));
         } else {
             rules.push("ip daddr != 224.0.0.18 return".into());
@@ -226,7 +227,7 @@ pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
     let routed = [format!("iifname \"{OUTSIDE}\""), format!("ether daddr {}", names::mac(GATEWAY_MAC))];
     if subnets.clone().next().is_some() && subnets.clone().all(|subnet| !subnet.is_routed) {
-        // Drop all routed traffic, including that of address pairs and static routes.
+        // No subnet is routed, so drop all routed traffic, including that of address pairs and static routes.
         return routed.map(|routed| format!("{routed} drop")).into();
     }
     let mut rules = Vec::new();

@@ -183,8 +183,8 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
         Some(entrance) => answer_through(&mut table, entrance),
         // On a bridged network, clients come through the LAN's own router, so nothing is dropped.
         None if router.lan.is_some() => vec![],
-        // Drop traffic from a node that does not know yet that it is no longer the entrance. It would leave a
-        // conflicting connection.
+        // Drop external traffic from a node that wrongly believes that it still forwards this router's ports
+        // (is the entrance). It would leave a conflicting conntrack entry.
         None => vec![format!("{FROM_ENTRANCE} drop")],
     };
     table.chain("entrance", Chain::hooked(arrival, arrived));
@@ -206,7 +206,7 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
     let Service { address, first_port, last_port, outside } = service;
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
     let meant = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
-    // External clients always arrive through a floating IP.
+    // Require destination NAT for external clients, because they always arrive through a floating IP.
     let ranges = outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
     let admitted = ranges
         .map(|range| format!("iifname \"{OUTSIDE}\" ct status dnat {} ", Peer::Source.in_range(*range)));
@@ -217,15 +217,15 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
 fn forward_rules(router: &Router) -> Vec<String> {
     // Drop packets from outside that spoof a guest's address.
     let mut rules = vec![format!("iifname \"{OUTSIDE}\" ip saddr @inside drop")];
-    // Drop replies to a client that came through another node, because it would not recognise this node's
-    // address.
+    // Replies to a client that came through another node must not leave directly from this node, because the
+    // client would not recognise their source address.
     rules.push(format!("oifname \"{OUTSIDE}\" meta mark {ENTRANCE_MARK} drop"));
     rules.extend(ports::unrouted_rules(router));
     rules.extend(lan::foreign_dhcp_rule(router));
     rules.extend(lines(FORWARD));
-    // This traffic is forwarded to a port on another node, which applies the ingress rules.
+    // Accept the remaining traffic to floating IPs. It is forwarded to a port on another node, which applies the ingress rules.
     rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat accept"));
-    // The remaining traffic matches no port on any node, so it is meant for the outside.
+    // The remaining traffic matches no port on any node. It may only go to the outside, so drop it if it came from there.
     rules.push(format!("iifname \"{OUTSIDE}\" drop"));
     rules.push(format!("ip daddr {TRANSIT} drop"));
     if !router.has_way_out {
@@ -234,7 +234,8 @@ fn forward_rules(router: &Router) -> Vec<String> {
     rules
 }
 
-/// Rules of the forward chain. The first three are repeated here, where fragments have been reassembled.
+/// Rules of the forward chain. The first three repeat checks of the bridge table, because only here have
+/// fragments been reassembled.
 const FORWARD: &str = "
     udp sport { 67, 547 } drop
     icmpv6 type { nd-router-advert, nd-redirect } drop
@@ -268,7 +269,7 @@ pub(super) fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet
     }
 }
 
-/// The address of a packet that the rules of a policy match.
+/// Which address of a packet a policy's rules match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Peer {
     Source,
@@ -364,7 +365,7 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
     let mark = format!("ct mark set {ENTRANCE_MARK}");
     let mut rules = vec![format!("{FROM_ENTRANCE} ct direction original {mark}")];
     rules.extend(ANSWERS.map(|(set, port)| {
-        // A guest that has its own floating IP uses that address.
+        // Exclude guests that have their own floating IP (`ways_out`), because they send from that address.
         format!(
             "ct direction original ip daddr != @inside ip saddr != @ways_out ip saddr . {port} @{set} {mark}"
         )
@@ -432,6 +433,6 @@ fn translate(table: &mut Table, floating: &[Floating]) {
 
 /// Maps of forwarded ports, each with its lookup key.
 const INTO: [(&str, &str); 2] = [("in_tcp", "tcp dport"), ("in_udp", "udp dport")];
-/// The reverse maps of forwarded ports. They translate packets that a guest sends from such a port on its
-/// own, or while no connection is tracked, like all others.
+/// The source NAT maps of forwarded ports. A guest's packets from such a port get the same translation as its
+/// replies, even if the guest sends first or no connection is tracked.
 const BACK: [(&str, &str); 2] = [("out_tcp", "tcp sport"), ("out_udp", "udp sport")];

@@ -1,7 +1,7 @@
 //! The rules of a router with shared addresses: which broadcasts cross servers, and how every router learns the holder.
 //!
 //! All copies of a router have one MAC, so the holder's ARP reply to a router would end on the holder's own node. It travels as
-//! a broadcast instead, and each node gives it back its destination.
+//! a broadcast instead, and each node restores its destination MAC.
 
 use scp_model::network::node::Router;
 

@@ -96,7 +96,8 @@ impl Lab {
         ip(&format!("-n {network} link set {link} master br0 up"));
         guest.ip(&format!("address add {address} dev eth0"));
         guest.ip("link set eth0 up");
-        // The kernel enables the port in the background, and a lost ARP request is repeated only after a second.
+        // Wait until the bridge port forwards. The kernel enables it in the background, and a lost ARP
+        // request is repeated only after a second.
         let switch = self.switch();
         until(&format!("{link} forwards"), || {
             switch.says(&format!("ip -d link show {link}")).contains("state forwarding")
@@ -420,7 +421,7 @@ struct Heard {
 
 impl Pings {
     pub fn begin(guest: &Guest, to: &str) -> Self {
-        // Requests that wait for ARP are answered in one burst, which can overflow the small buffer of `ping`.
+        // Resolve ARP first. Pings that wait for it are answered in one burst, which can overflow the small buffer of `ping`.
         until(&format!("{to} answers {}", guest.name), || guest.pings(to));
         let mut command = guest.command(&format!("busybox ping -i 0.02 {to}"));
         let mut child = command.stdout(Stdio::piped()).spawn().expect("busybox is installed");

@@ -44,12 +44,12 @@ impl Lab {
         ] {
             self.ip(node, words);
         }
-        // Frames from a real cable have checksums, and are no larger than its MTU.
+        // Turn off offloading at the switch, so that frames have checksums and fit the MTU, as on a real cable.
         self.switch().says(&format!("ethtool -K n{} tx off", node + 1));
         self.greet_servers(node);
     }
 
-    /// The userspace datapath drops tunnel packets until it has seen their destination's ARP reply.
+    /// Pings all servers, because the userspace datapath drops tunnel packets until it has seen their destination's ARP reply.
     fn greet_servers(&self, node: usize) {
         self.ip(node, "neigh flush all");
         for other in self.nodes.iter().map(|it| it.address.to_string()) {
@@ -63,11 +63,11 @@ impl Lab {
         self.nodes[node].restart();
     }
 
-    /// `ovs-vswitchd` crashes, and starts again without its flows.
+    /// Kills `ovs-vswitchd` and starts it again, which loses its flows.
     pub fn crash_ovs(&self, node: usize) {
         let pid = self.on_server(node, "cat /run/openvswitch/ovs-vswitchd.pid");
         self.on_server(node, &format!("kill -9 {}", pid.trim()));
-        // The daemon holds the lock on its pid file until its last thread exits.
+        // Retry the start, because the killed daemon holds the lock on its pid file until its last thread exits.
         let server = &self.servers.servers[node];
         until("ovs-vswitchd starts again", || {
             let mut words = VSWITCHD.split(' ');

@@ -56,7 +56,8 @@ pub struct Tenants {
     pub uplinks: Vec<Uplink>,
     /// Floating IPs, each with the name of its port.
     pub floating: Vec<(&'static str, Floating)>,
-    /// The entrance node, and the floating IPs whose ports it forwards. Only for cities with one router.
+    /// The index of the node that forwards ports (the entrance), and the floating IPs that have those ports.
+    /// Only for cities with one router.
     pub forwarded: Option<(usize, Vec<Floating>)>,
     /// The address that leads to a server itself, and the node that holds it.
     pub own: Option<(usize, OwnFloating)>,
@@ -307,7 +308,7 @@ fn lan(servers: &[IpAddr], ports: &[&Port], epoch: Epoch) -> Lan {
     }
 }
 
-/// The IPv4 address of a port.
+/// Parses an IPv4 address.
 pub fn ipv4(text: &str) -> Ipv4Addr {
     text.parse().expect(text)
 }

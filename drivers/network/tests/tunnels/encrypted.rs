@@ -31,7 +31,7 @@ fn the_underlay_shows_no_tenant_bytes_while_encryption_is_on() {
 
     assert_eq!(apply(&lab, &tenants, On), "");
     assert!(!is_readable(&lab, a, b));
-    // These guests still have an MTU of 1450.
+    // Transfers must work although the guests still have the MTU of 1450 from before encryption was turned on.
     let frames = capture(&lab.switch(), || transfer(a, b, "10.0.0.12"));
     assert!(frames.len() > 2_000_000 && !has_secret(&frames), "{} bytes", frames.len());
     for (from, to, address) in [(a, b, "10.0.0.12:88"), (b, a, "10.0.0.11:88")] {

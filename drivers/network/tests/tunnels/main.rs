@@ -79,7 +79,7 @@ impl<'a> End<'a> {
         self.set_destinations(to.into_iter().collect())
     }
 
-    /// Sends frames without a destination of their own to these servers.
+    /// Sets the servers that get frames without a forwarding entry, such as broadcasts.
     fn flood(&self, to: &[usize]) -> Destinations {
         let remote = Remote { link: LINK.into(), mac: FLOOD.into() };
         self.set_destinations(to.iter().map(|node| (remote.clone(), self.lab.nodes[*node].address)).collect())

@@ -74,7 +74,7 @@ fn a_server_changes_its_back_end_under_running_guests() {
     until("the kernel carries the traffic", || works(&guests));
 
     lab.select_ovs(0, Some(OvsOptions::default()));
-    // The first round fails while the kernel's devices hold the UDP port.
+    // Retry, because the first attempt fails while the kernel's VXLAN devices still hold the UDP port.
     until("Open vSwitch takes over", || apply_order(&lab, 0, order(&lab, 0, &tenants, Off)).is_ok());
     assert_eq!(lab.in_router(0, 1, "ip link show type vxlan"), "");
     until("Open vSwitch carries the traffic", || works(&guests));

@@ -31,7 +31,7 @@ pub fn report(lab: &Lab, node: usize) -> Option<NodeTunnels> {
     lab.nodes[node].run(|networks| async move { networks.tunnels().await }).expect("the driver runs").report
 }
 
-/// A node's desired state, with the keys that the others report.
+/// A node's desired state, with the WireGuard public keys that the other nodes report.
 pub fn order(lab: &Lab, node: usize, tenants: &Tenants, encryption: TunnelEncryption) -> NodeNetwork {
     let servers: Vec<IpAddr> = lab.nodes.iter().map(|it| it.address).collect();
     let others = (0..servers.len()).filter(|other| *other != node);

@@ -8,7 +8,7 @@ use tokio::{io::AsyncWriteExt, process::Command, time::Instant};
 
 const PROGRAM_LIMIT: Limit = Limit::Deadline(Duration::from_secs(30));
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum wait for a secondary server that responds without the record.
+/// Maximum wait for the TXT record to reach a secondary DNS server that answers queries.
 const PROPAGATION_MAX: Duration = Duration::from_secs(300);
 /// A firewall may block queries to secondary servers. They are assumed to have the record after this time.
 const PROPAGATION_ASSUMED: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ impl<'a> Record<'a> {
         )))
     }
 
-    /// Writes the record, replacing any of an interrupted order, and waits until the zone's servers have it.
+    /// Writes the TXT record, replacing any that an interrupted ACME order left, and waits until the zone's servers have it.
     pub(super) async fn publish(&self, value: &str) -> io::Result<()> {
         let name = &self.name;
         self.update(&format!("update delete {name} TXT\nupdate add {name} 60 TXT \"{value}\"")).await?;

@@ -21,7 +21,7 @@ use crate::{Health, digest};
 
 pub(super) struct Backend {
     pub id: String,
-    /// The sticky cookie's value.
+    /// The value of the sticky session cookie that selects this backend.
     pub cookie: String,
     pub address: SocketAddr,
     place: NodeAddress,
@@ -82,8 +82,8 @@ impl Backend {
         })
     }
 
-    /// Whether this backend matches `spec`. A draining backend's address is ignored, because it gets no new
-    /// connection and that of an evicted instance is unknown.
+    /// Whether this backend matches `spec`. A draining backend's address is not compared: it gets no new
+    /// connections, and the address is unknown once its instance is evicted.
     pub fn is(&self, spec: &routing::Backend) -> bool {
         let routing::Backend { id, place, namespace, address, is_draining } = spec;
         (id, place, namespace) == (&self.id, &self.place, &self.namespace)

@@ -117,7 +117,7 @@ async fn follow(server: &Arc<Server>) -> io::Result<()> {
     }
 }
 
-/// Sends each configuration to a retired process, until this one is retired too.
+/// Sends each configuration to an older router process that is draining its connections, until this process is replaced too.
 pub(super) async fn publish(server: &Server, mut stream: UnixStream) -> io::Result<()> {
     let mut tables = server.table.subscribe();
     loop {

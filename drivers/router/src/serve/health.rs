@@ -57,8 +57,8 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
     lock(&pool.usage).checked_at = Some(now);
     for member in pool.members.iter().filter(|member| !member.is_draining) {
         let mut condition = lock(&member.backend.condition);
-        // For these two kinds of check, a recent response to a client is proof enough, so the check is
-        // skipped.
+        // Skip a `Connect` or `Responds` check if the backend is healthy and has responded to a client since
+        // the last check.
         let is_proven = std::mem::take(&mut condition.has_responded)
             && condition.health == Health::Healthy
             && matches!(pool.check, Check::Connect | Check::Responds { .. });

@@ -152,7 +152,7 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
         };
         let address = from.ip().to_canonical();
         let runtime = server.workers.choose();
-        // The stream and its task belong to the runtime that is entered.
+        // Enter the chosen worker's runtime, so that the stream is registered there and its task runs there.
         let _entered = runtime.enter();
         let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { continue };
         match server.table().services.get(&endpoint) {

@@ -43,7 +43,7 @@ const REBIND_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after `accept` has failed, usually for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The settings passed as the process's argument.
+/// The router's settings, which it gets as a command-line argument.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub run: PathBuf,
@@ -69,7 +69,7 @@ struct Server {
     connector: TlsConnector,
     /// Cancelled when a newer process has taken over.
     retired: CancellationToken,
-    /// The connections that a retired process waits for.
+    /// The open connections, which this process drains after a newer one has replaced it.
     connections: TaskTracker,
 }
 
@@ -96,8 +96,8 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
     if let Some(predecessor) = predecessor {
         predecessor.retire().await;
     }
-    // Run these in one task with the exit, so that a panic in any of them ends the process and a new one is
-    // started.
+    // Run these loops in the main task, so that a panic in any of them ends the process, which is then
+    // restarted.
     tokio::select! {
         () = local::accept(&server, socket) => {}
         () = server.rebind() => {}
@@ -132,7 +132,7 @@ impl Server {
         }
     }
 
-    /// Returns the status. Responding involves all threads that a client's request needs.
+    /// Returns the status. It first probes every thread that client requests need, so that a hang in any of them is noticed.
     async fn status(&self) -> io::Result<Status> {
         self.sockets.probe().await?;
         self.workers.probe().await?;

@@ -30,7 +30,7 @@ pub(super) struct Pool {
     pub holds_requests: bool,
     is_round_robin: bool,
     pub monitor: Option<scp_model::site::Monitor>,
-    /// The sticky cookie's name. It differs between pools, because one host may have several.
+    /// The name of the sticky session cookie. It differs between pools, because one host may have several pools.
     pub cookie: Option<String>,
     pub usage: Arc<Mutex<Usage>>,
 }
@@ -100,7 +100,7 @@ impl Pool {
         let rotated = eligible().skip(first).chain(eligible().take(first));
         let load = |backend: &Backend| if self.is_round_robin { 0 } else { backend.active() };
         let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), load(it)));
-        // Another thread may have marked the usable ones as unhealthy meanwhile.
+        // Fall back to any candidate, because another thread may have marked all eligible backends as unhealthy meanwhile.
         let backend = backend.or_else(|| candidates().next())?;
         let is_last = usable == 1 || candidates().count() == 1;
         let connect_timeout = if is_last { LAST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };

@@ -13,7 +13,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use scp_host::namespace::NAMES;
 use tokio::{net::TcpSocket, sync::oneshot};
 
-/// A job that receives the process's own namespace.
+/// A job for the socket thread. Its argument is the process's own network namespace, to which it must return.
 type Job = Box<dyn FnOnce(&File) + Send>;
 
 pub(super) struct Sockets(mpsc::Sender<Job>);
@@ -40,7 +40,7 @@ impl Sockets {
                 entered => entered?,
             }
             let socket = create();
-            // Staying in the namespace would keep it and its devices alive after its deletion.
+            // Return to our own namespace. Staying in the other one would keep it and its devices alive after its deletion.
             enter(home)?;
             socket
         })

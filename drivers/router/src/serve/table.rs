@@ -28,7 +28,7 @@ use crate::digest;
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The configuration as it was received, for a successor.
+    /// The configuration as it was received, for handing over to a new router process.
     pub json: Vec<u8>,
     pub digest: String,
     pub problems: Vec<String>,

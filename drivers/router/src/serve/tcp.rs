@@ -26,7 +26,8 @@ use super::{
 /// How long to wait for a backend. It is less than the 5 s for which `gateway::answer` waits.
 const BACKEND_WAIT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long to wait for an unknown backend, which another node may learn of a moment before this one.
+/// How long to wait for an unknown backend to appear in the configuration. The requesting node may have
+/// learned of it a moment before this node.
 const CONFIGURATION_WAIT: Duration = Duration::from_millis(500);
 const BUFFER_BYTES: usize = 32 << 10;
 

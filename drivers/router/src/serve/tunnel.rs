@@ -33,13 +33,13 @@ use super::{Server, Settings, pool::CONNECT_TIMEOUT, tcp};
 use crate::control::TUNNEL;
 
 const STREAM_WINDOW: u32 = 256 << 10;
-/// HTTP/2 flow-control window of a tunnel. It is so large that clients which do not read cannot stall the
-/// others.
+/// HTTP/2 flow-control window of a whole tunnel. It is the maximum, so that clients which do not read cannot
+/// stall the tunnel's other streams.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// After this timeout, the tunnel and its streams are closed. That must precede the expiry of a share's
-/// locks, after ten seconds, so that no queued write arrives later.
+/// Time without a reply to a ping after which the tunnel and its streams are closed. It must be shorter than the ten
+/// seconds after which a share's locks expire, so that no queued NFS write arrives after its lock is lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(7);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
@@ -175,7 +175,7 @@ async fn ping(mut pings: PingPong, is_unreachable: &AtomicBool) {
 
 /// Serves another router's tunnel.
 pub(super) async fn serve(server: &Arc<Server>, stream: UnixStream) -> Result<(), h2::Error> {
-    // The peer is an authenticated node that passes on what its clients do, so h2's defences against floods are off.
+    // Turn off h2's flood protection, because the peer is an authenticated node whose traffic combines that of all its clients.
     let handshake = h2::server::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

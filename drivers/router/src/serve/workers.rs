@@ -41,7 +41,7 @@ impl Workers {
         runtimes.iter().min_by_key(|it| tasks(it)).expect("the main thread is a worker").clone()
     }
 
-    /// Returns when every thread has run a task.
+    /// Checks that no worker thread hangs: returns when each has run a task.
     pub async fn probe(&self) -> io::Result<()> {
         let tasks: Vec<_> = lock(&self.0).runtimes.iter().map(|it| it.spawn(async {})).collect();
         for task in tasks {
@@ -52,7 +52,7 @@ impl Workers {
 }
 
 fn start() -> io::Result<Handle> {
-    // If the thread does not start, dropping the runtime within the caller's task would panic.
+    // Leak the runtime if the thread fails to start, because dropping a runtime within the caller's async task would panic.
     let runtime = ManuallyDrop::new(Builder::new_current_thread().enable_all().build()?);
     let handle = runtime.handle().clone();
     thread::Builder::new()

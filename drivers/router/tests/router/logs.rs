@@ -70,7 +70,7 @@ async fn the_log_is_rotated_and_a_full_or_hung_disk_costs_only_lines() {
     };
     until("logging resumes with whole lines", is_logged).await;
 
-    // Opening a pipe without a reader never returns.
+    // Simulate a hung disk by replacing the log with a pipe: opening it without a reader blocks for ever.
     sh(&format!("cd {}; mkfifo pipe; mv pipe router.log", dir.display()));
     send(1100).await;
     sh(&format!("umount --lazy {}", dir.display()));

@@ -128,7 +128,7 @@ async fn an_upgrade_under_load_fails_no_request_and_keeps_connections() {
         assert_echoes(socket).await;
     }
 
-    // The old processes follow the configuration, and end with their last connection.
+    // The replaced processes still receive configuration changes, and exit when their last connection ends.
     pool(&mut routing).backends.clear();
     rig.apply_to_both(&routing).await;
     for socket in sockets {

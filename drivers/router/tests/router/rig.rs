@@ -122,7 +122,8 @@ impl Rig {
         self.near.apply(routing).await;
     }
 
-    /// Configures both nodes. The far one gets only the pools, because both share one network here.
+    /// Configures both nodes. The far node gets only the pools and no listeners, because both nodes share one
+    /// network namespace in these tests.
     pub async fn apply_to_both(&self, routing: &Routing) {
         self.far.apply(&Routing { pools: routing.pools.clone(), ..Routing::default() }).await;
         self.near.apply(routing).await;

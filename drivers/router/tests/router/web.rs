@@ -218,7 +218,7 @@ async fn a_connection_survives_pauses_at_any_point() {
     let rig = Rig::new();
     let origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
-    // The pause is longer than the time after which the router parks an idle connection.
+    // The pause is long enough for the router to park the idle connection, that is, to free its HTTP state.
     let pause = || tokio::time::sleep(std::time::Duration::from_millis(350));
     let mut stream = tcp(HTTP).await;
     let head = format!("HTTP/1.1\r\nHost: {HOST}\r\n");

@@ -20,13 +20,14 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 /// Minimum time since a file's last change before it is cached. A recently changed file is likely to change
 /// again, and its change time is too coarse to show that.
 const QUIET_TIME: Duration = Duration::from_secs(5);
-/// How long nothing is cached after two users have alternated.
+/// How long caching stays off after two different users have accessed the mount in turn.
 const SEVERAL_USERS_TIME: Duration = Duration::from_secs(60);
 
 pub struct Cache {
     pub kernel: Arc<OnceLock<Notifier>>,
     users: Mutex<Users>,
-    /// Locked during each invalidation, which would make the kernel ignore a concurrent update of the size.
+    /// Updates the kernel's file sizes. It is locked during each cache invalidation, because an invalidation
+    /// makes the kernel ignore a concurrent size update.
     sizes: tokio::sync::Mutex<Sizes>,
 }
 
@@ -68,12 +69,12 @@ impl Cache {
         if is_alone && version(attributes).is_some() { CACHE_TIME } else { Duration::ZERO }
     }
 
-    /// Drops what the kernel has cached of a file, and gives it the file's current size, which the caller may know. The kernel
-    /// waits for requests on the file's pages, so the caller must hold no lock that those requests need.
+    /// Drops what the kernel has cached of a file, and gives it the file's current size. `size` is that size, if the caller knows
+    /// it. The kernel waits for requests on the file's pages, so the caller must hold no lock that those requests need.
     pub async fn invalidate(&self, inode: u64, stale: Stale, size: Option<u64>) {
         let Some(kernel) = self.kernel.get().cloned() else { return };
         let sizes = self.sizes.lock().await;
-        // An invalidation fails if the kernel has forgotten the file.
+        // Ignore errors: an invalidation fails if the kernel has already forgotten the file.
         match stale {
             Stale::Attributes => drop(kernel.inval_inode(inode, -1, 0)),
             Stale::Everything => drop(spawn_blocking(move || kernel.inval_inode(inode, 0, 0)).await),

@@ -31,7 +31,7 @@ impl Caller {
         loop {
             sleep(SIGNAL_CHECK_INTERVAL).await;
             let ending = if began.elapsed() < EXIT_WAIT { PF_SIGNALED } else { PF_EXITING };
-            // Every fatal signal becomes a SIGKILL for each thread.
+            // Checking for SIGKILL suffices, because the kernel turns every fatal signal into a SIGKILL for each thread.
             if signals(&self.read("status"), "SigPnd:") & 1 << (libc::SIGKILL - 1) != 0
                 || self.has_flag(ending)
             {

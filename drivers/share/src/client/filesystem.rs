@@ -65,12 +65,13 @@ fn file_type(kind: ftype3) -> FileType {
     }
 }
 
-/// Checks a mask of `access` against the owner's permissions.
+/// Checks the mode mask of an `access(2)` call against the permissions of the file's owner.
 fn permit(attributes: &fattr3, mask: i32) -> Result<()> {
     if (attributes.mode >> 6) as i32 & mask == mask { Ok(()) } else { Err(Errno::ACCESS) }
 }
 
-/// Appends bypass the page cache: their offset is the server's size, and not the one that the kernel knows.
+/// Returns the FUSE flags for an opened file. Appends bypass the page cache, because they must go to the
+/// file's end at the server, and the kernel's cached size may be stale.
 fn open_flags(flags: i32) -> u32 {
     if flags & libc::O_APPEND == 0 { 0 } else { consts::FOPEN_DIRECT_IO }
 }
@@ -130,8 +131,8 @@ async fn admit(share: &Share, caller: Caller, inode: u64, flags: i32) -> Result<
     let version = cache::version(&attributes);
     let is_unchanged = version.is_some() && share.inodes().version(inode) == version;
     if !is_unchanged || share.cache.time(caller.uid, &attributes).is_zero() {
-        // Drop the content before a new version is recorded: this `open` may fail or be overtaken by another, so the
-        // kernel's own invalidation would come too late.
+        // Invalidate the cached content before recording the file's new version. The kernel's own invalidation at the
+        // end of this `open` would be too late, because the call may fail, or another `open` may finish first.
         let stale = if is_unchanged || version.is_none() { Stale::Attributes } else { Stale::Everything };
         share.cache.invalidate(inode, stale, Some(attributes.size)).await;
         share.inodes().set_version(inode, version);
@@ -160,7 +161,7 @@ impl Mount {
 
 impl Filesystem for Mount {
     fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> std::result::Result<(), i32> {
-        // A kernel without this capability is only slower.
+        // Ignore the error: a kernel without this capability is only slower.
         let _ = config.add_capabilities(consts::FUSE_PARALLEL_DIROPS);
         let _ = config.set_max_background(64);
         config
@@ -457,7 +458,7 @@ impl Filesystem for Mount {
         _: Option<u64>,
         reply: ReplyWrite,
     ) {
-        // A mapped page may be written after the last `close`.
+        // The kernel may write back a memory-mapped page after the file's last `close`.
         let is_mapped = write_flags & consts::FUSE_WRITE_CACHE != 0;
         let offset = (is_mapped || flags & libc::O_APPEND == 0).then_some(offset as u64);
         let is_urgent = is_mapped || flags & (libc::O_DSYNC | libc::O_DIRECT) != 0;

@@ -32,7 +32,7 @@ struct Inode {
 #[derive(Default)]
 pub struct Open {
     count: u64,
-    /// The file's handle, kept here because a buffer may outlive the kernel's inode.
+    /// The file's NFS handle. It is stored here too, because a write buffer may outlive the kernel's inode.
     handle: Option<nfs_fh3>,
     /// The temporary name under which a deleted file is kept while it is open, because NFS has no notion of
     /// open files.
@@ -139,7 +139,8 @@ impl Inodes {
         self.open.get(&inode).is_some_and(|open| open.hidden.is_none())
     }
 
-    /// Records an open file's hidden name. Returns the name if it is no longer needed.
+    /// Records the temporary name that keeps a deleted file alive while it is open. Returns a name that is
+    /// not needed: the previous one, or `name` itself if the file is not open.
     pub fn hide(&mut self, inode: u64, name: diropargs3<'static>) -> Option<diropargs3<'static>> {
         match self.open.get_mut(&inode) {
             Some(open) => open.hidden.replace(name),

@@ -102,7 +102,7 @@ impl Shares {
         ignore_missing(fs::remove_dir_all(self.client_dir(volume)))
     }
 
-    /// The shares for which [`Self::unmount`] has something to do.
+    /// The shares that have a mount on this node, or remains of one for [`Self::unmount`] to remove.
     pub fn mounted(&self) -> Vec<ResourceId> {
         crate::volumes_in(&self.config.run, PREFIX)
     }

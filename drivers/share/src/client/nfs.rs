@@ -36,8 +36,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of server errors after which the error is passed on. A server that has lost its disk returns errors
 /// until it is replaced.
 const SERVER_ERRORS_MAX: u32 = 300;
-/// Number of read errors after which the error is passed on. It is low because a failed read usually means a
-/// damaged block: the export's guard ends a server before its disk is lost.
+/// Number of read errors after which the error is returned to the caller. It is low because a failed read usually means
+/// a damaged block. A lost disk is not the cause, because `share-guard` kills the server before its disk fails.
 const READ_ERRORS_MAX: u32 = 10;
 
 pub struct Nfs {
@@ -100,7 +100,8 @@ impl Nfs {
         self.root.get_or_init(|| until_success(ask)).await.clone()
     }
 
-    /// Waits for a connection, and until no change sent on an earlier connection can overtake the next call.
+    /// Waits until there is a connection, and no modifying call that was sent on an earlier connection can
+    /// still be executed after the next call.
     pub async fn settle(&self) {
         loop {
             self.connection().await;

@@ -71,7 +71,7 @@ fn with_mode(mode: u32) -> sattr3 {
 /// Returns attributes with a random access time, by which a retried creation recognises its own entry.
 ///
 /// A retry that finds any other access time fails with `EEXIST`. The entry may still be its own, because a
-/// server makes a name durable before its times, but it looks like one that was granted to another client. The
+/// server makes a name durable before its times, but it is indistinguishable from one created by another client. The
 /// verifier of an exclusive CREATE is lost in the same way.
 fn marked(mode: u32) -> (sattr3, nfstime3) {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs() as u32);
@@ -106,7 +106,7 @@ impl Share {
         if self.locks.losses_at_request() == self.locks.losses() { Ok(()) } else { Err(Errno::IO) }
     }
 
-    /// Like [`Nfs::attempt`], but a change first checks that this node has lost no lock.
+    /// Like [`Nfs::attempt`], but before a call that modifies the share, checks that this node has lost no lock.
     async fn attempt<T: Unpack>(
         &self,
         procedure: NFS_PROGRAM,
@@ -191,8 +191,8 @@ impl Share {
     async fn set_attributes_of(&self, object: nfs_fh3, new_attributes: sattr3) -> Result<fattr3> {
         let commit = nfs3::COMMIT3args { file: object.clone(), offset: 0, count: 0 };
         let change = nfs3::SETATTR3args { object, new_attributes, guard: Nfs3Option::None };
-        // Follow with a commit, because Ganesha does not sync attribute changes. That works only if the same
-        // server gets both calls.
+        // Follow the SETATTR with a COMMIT, because Ganesha does not sync attribute changes. The same server
+        // must get both calls, so repeat them after a reconnection.
         loop {
             let connections = self.nfs.connections_made();
             let changed = call!(self, NFSPROC3_SETATTR, change => SETATTR3resok).result?;
@@ -279,7 +279,7 @@ impl Share {
         let arguments = nfs3::SYMLINK3args { where_: self.place(name).await?, symlink };
         let made = call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
         let entry = self.lookup(name).await?;
-        // After a retry, the name may belong to another client's entry.
+        // After a retry, check that the entry is our symlink, because another client may have created the name.
         let is_own = made.is_some()
             || (entry.attributes.type_ == ftype3::NF3LNK
                 && self.target_of(entry.handle.clone()).await? == target);
@@ -307,12 +307,12 @@ impl Share {
             .map(drop)
     }
 
-    /// Gives a file a hidden name before its name is removed, if it is open on this node.
+    /// If a file that is about to be deleted is open on this node, gives it a hidden temporary name, so that it stays accessible.
     async fn keep_if_open(&self, entry: Entry) -> Result<()> {
         if !self.inodes().needs_hiding(entry.inode) {
             return Ok(());
         }
-        // Hide the file in the root, where it keeps no directory from being removed.
+        // Put the hidden name in the share's root directory, where it does not prevent the removal of any directory.
         let name = format!(".nfs{:016x}{:08x}", entry.inode, crate::random()).into_bytes();
         let hidden = self.place(&Name { parent: FUSE_ROOT_ID, name }).await?;
         self.link_at(entry.handle, copy(&hidden)).await?;
@@ -442,8 +442,8 @@ impl Share {
         }
     }
 
-    /// Returns the offset for an append. An earlier attempt that lost its lock may have written some or all
-    /// of the bytes; it is continued at the same offset unless other bytes are there.
+    /// Returns the offset for an append. An earlier attempt may have written some or all of the bytes at
+    /// `attempted_at` before it lost the append lock. That offset is reused, unless it holds different data.
     async fn append_offset(&self, inode: u64, bytes: &[u8], attempted_at: Option<u64>) -> Result<u64> {
         let size = self.attributes_of(self.handle(inode).await?).await?.size;
         let Some(offset) = attempted_at.filter(|offset| *offset < size) else { return Ok(size) };

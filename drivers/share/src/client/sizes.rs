@@ -17,7 +17,8 @@ use rustix::{
 };
 use tokio::sync::oneshot;
 
-/// Maximum number of `statx` calls. A concurrent local write also makes the kernel ignore an answer.
+/// Maximum number of `statx` calls for one size update. Several may be needed, because a concurrent local
+/// write makes the kernel ignore the returned size.
 const ATTEMPTS_MAX: usize = 8;
 /// The kernel's type of a file handle that consists of a 64-bit inode number and a generation.
 const FILEID_INO64_GEN: u32 = 0x81;
@@ -25,8 +26,9 @@ const FILEID_INO64_GEN: u32 = 0x81;
 pub struct Sizes(mpsc::Sender<(u64, Option<u64>, oneshot::Sender<()>)>);
 
 impl Sizes {
-    /// Starts the thread that calls `statx`. It must start after the runtime, which it wakes through a descriptor, and before
-    /// `/dev/fuse` is opened: if it held that descriptor, a killed process would wait for its own answer for ever.
+    /// Starts the thread that calls `statx`, with its own copy of the descriptor table. Call this after
+    /// creating the runtime, which the thread wakes through a descriptor, and before opening `/dev/fuse`. If
+    /// the thread held that descriptor, a killed process would wait for ever for its own FUSE reply.
     pub fn start(mount_point: PathBuf) -> io::Result<Self> {
         let ((jobs, queue), (started, start)) = (mpsc::channel(), mpsc::channel());
         let sizes = Self(jobs);
@@ -50,7 +52,7 @@ impl Sizes {
     /// Returns when the kernel has the file's current size. A known `size` saves a call to the server if it has not changed.
     pub async fn update(&self, inode: u64, size: Option<u64>) {
         let (done, end) = oneshot::channel();
-        // The thread lives as long as this sender.
+        // Sending cannot fail, because the receiving thread lives as long as this sender.
         let _ = self.0.send((inode, size, done));
         let _ = end.await;
     }

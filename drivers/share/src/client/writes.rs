@@ -28,7 +28,8 @@ const PIECE_BYTES: usize = TRANSFER_BYTES_MAX as usize;
 const FILE_BYTES_MAX: usize = 4 * PIECE_BYTES;
 const TOTAL_BYTES_MAX: usize = 8 * FILE_BYTES_MAX;
 const BUFFER_TIME: Duration = Duration::from_secs(1);
-/// Free space reserved for what other nodes write between two measurements.
+/// Free space below which writes are not buffered. It allows for what other nodes write between two
+/// measurements of the free space.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -58,8 +59,8 @@ pub struct Budget {
 }
 
 impl Write {
-    /// Whether `next` can be merged into this write. An append is sent as one piece, so that no other comes
-    /// between its bytes.
+    /// Whether `next` can be merged into this write. An append is sent in one request, so that no other
+    /// append lands in the middle of it.
     fn is_continued_by(&self, next: &Self) -> bool {
         let end = self.offset.map(|offset| offset + self.bytes.len() as u64);
         let most = if end.is_some() { FILE_BYTES_MAX } else { PIECE_BYTES };
@@ -73,7 +74,8 @@ impl Share {
     pub async fn write(&self, inode: u64, write: Write, is_urgent: bool) -> Result<()> {
         let (descriptor, length) = (write.descriptor, write.bytes.len());
         let is_urgent = is_urgent || !self.may_buffer(length).await;
-        // The kernel may write a mapped page after the file's release.
+        // Use a temporary buffer if the file is not open, because the kernel may write back a memory-mapped
+        // page after the last `close`.
         let shared = self.inodes().open_file(inode).map(|file| file.buffer.clone()).unwrap_or_default();
         let mut buffer = shared.clone().lock_owned().await;
         let losses = self.locks.losses_at_request();

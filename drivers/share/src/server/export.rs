@@ -33,12 +33,14 @@ use crate::fuse::TRANSFER_BYTES_MAX;
 
 pub const COMMAND: &str = "share-export";
 pub const GUARD_COMMAND: &str = "share-guard";
-/// The inherited descriptor of the head's socket file. A later head has another file at the same path.
+/// The path of the head's socket, through an inherited descriptor. Unlike the socket's ordinary path, it
+/// never leads to a later head.
 const HEAD_SOCKET: &str = "/proc/self/fd/3";
 const SECTOR_BYTES: u64 = 512;
-/// An initiator's write of only zeros frees its range if it has at least this length.
+/// Minimum length at which an iSCSI initiator's write of only zeros frees its range.
 const ZEROS_BYTES_MIN: usize = 64 << 10;
-/// Number of ext4's requests in flight. A head's flush covers the completed writes of all connections.
+/// Number of ext4's requests in flight, each on its own connection to the head. That is safe, because a flush
+/// covers the completed writes of all connections.
 const WORKERS: usize = 8;
 /// The largest range of one zeroing request, so that freeing a large file does not delay other requests.
 const ZERO_BYTES_MAX: u64 = 64 << 20;
@@ -67,8 +69,8 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
     let _ = rustix::process::configure_io_flusher_behavior(true);
     let (owner, options) = match user {
         User::Ext4 => {
-            // Serve the append lock in this process, because it ends with every server, and has none of
-            // ganesha's restrictions.
+            // Serve the append locks in this process, because it ends whenever the share's server does, and
+            // has none of ganesha's restrictions.
             crate::append_lock::serve(volume)?;
             (0, "rootmode=100000")
         }
@@ -116,7 +118,8 @@ struct Disk {
 }
 
 impl Disk {
-    /// Repeats a request until it succeeds: ext4 gives up at the first failed write. A head disconnects when its volume has grown.
+    /// Repeats a request until it succeeds, because ext4 gives up at the first failed write. Failures are
+    /// normal: a head disconnects when its volume has grown.
     fn retry<T>(&self, request: impl Fn(&mut Head) -> io::Result<T>) -> T {
         let mut has_failed = false;
         loop {
@@ -226,7 +229,7 @@ struct Export {
 
 impl Export {
     fn queue(&self, job: impl FnOnce(&Disk) + Send + 'static) {
-        // A reply that is dropped answers with an error.
+        // Ignore the error: dropping the job drops its FUSE reply, which sends an error to the kernel.
         let _ = self.jobs.send(Box::new(job));
     }
 }

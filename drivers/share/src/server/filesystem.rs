@@ -34,20 +34,20 @@ const FORMATTING: &[u8] =
 const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
 const GROUP_BYTES: u64 = 128 * MIB;
-/// Minimum growth. ext4 omits a last group that is too small for its own tables.
+/// Minimum size by which the file system is grown, because ext4 omits a last block group that is too small for its own tables.
 const GROWTH_BYTES_MIN: u64 = 4 * MIB;
 /// Mount options. Inode tables have checksums, and need not be zeroed. After an error the driver has the file
 /// system checked; `remount-ro` is not used, because it would abort the journal, and lose changes that ext4
 /// then reports as done.
 const MOUNT_OPTIONS: &str = "loop,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,discard,errors=continue";
 
-/// Which directory changes are durable when they return. A takeover loses the others, although they were
-/// acknowledged.
+/// Which directory operations (create, rename, remove) are durable when they return. A failover can lose
+/// other operations, although they were acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Names {
     Synchronous,
-    /// All name changes are durable, except in the directory of a persistent application, which syncs by
-    /// itself.
+    /// Operations are durable in the directories that are marked as synchronous: all but that of a persistent
+    /// application, which syncs by itself.
     Marked,
 }
 
@@ -83,7 +83,7 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
     Ok(())
 }
 
-/// Creates the directory for ganesha's client records. Name changes in it are durable when they return.
+/// Creates the directory for ganesha's client records. Creating, renaming and removing its entries is synchronous.
 pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
     let dir = mounted.join(CLIENTS);
     fs::create_dir_all(&dir)?;
@@ -103,7 +103,7 @@ pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
 /// With `meta_bg` nothing is moved. resize2fs marks the file system as faulty until it has finished, so after
 /// a crash it is repaired, and grown again.
 fn grow(disk: &Path) -> io::Result<()> {
-    // The check replays the journal.
+    // Run e2fsck first, to replay the journal.
     check(disk, &["-p"])?;
     tool(Command::new("resize2fs").arg("-f").arg(disk))
 }
@@ -133,11 +133,11 @@ fn megabytes(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 
 fn is_blank(file: &File) -> io::Result<bool> {
     let size = file.metadata()?.len();
-    // A small file system has no backup of its superblock.
+    // Read all of a small volume, because a small file system has no backup superblock by which to recognise it.
     let start = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
     let groups = [3_u64, 5, 7].into_iter().flat_map(|base| (0..12).map(move |power| base.pow(power)));
     let backups = groups.map(|group| group * GROUP_BYTES).filter(|offset| *offset < size);
-    // Read the first block alone, because it settles the question at every start but the first.
+    // Read the first block separately, because on a formatted volume it already shows that the volume is not blank.
     let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..start));
     let zeros = vec![0; MIB as usize];
     for range in ranges.chain(backups.map(|offset| offset..offset + BLOCK_BYTES)) {

@@ -1,7 +1,7 @@
 //! `share-server`: mounts a share's file system in a root of its own, and becomes nfs-ganesha.
 //!
-//! It starts in the share's network namespace and a new mount namespace. The new root has no other share, so equal UUIDs do not
-//! meet, and none of the node's other mounts, which it would keep busy.
+//! It starts in the share's network namespace and a new mount namespace. The new root has no other share, so
+//! file systems with equal UUIDs do not meet, and none of the node's other mounts, which it would keep busy.
 
 use std::{
     fs, io,

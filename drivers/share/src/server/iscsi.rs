@@ -48,7 +48,7 @@ const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// An exported volume whose frontend (head) is on this node.
 pub struct IscsiTarget {
     pub head: Server,
-    /// The portal's address.
+    /// The address of the iSCSI portal, which accepts initiators' connections.
     pub address: Ipv4Addr,
     /// The CHAP password, or why it is unavailable. A running target does not need it.
     pub password: Result<String, String>,
@@ -75,7 +75,7 @@ struct Outcome {
 }
 
 impl IscsiTargets {
-    /// `program` handles [`crate::run`], and `run` is a directory that does not outlive a boot.
+    /// `program` must pass its arguments to [`crate::run`]. The directory `run` must not survive a reboot.
     pub fn new(program: PathBuf, run: PathBuf) -> Self {
         Self { program, run, states: PerShare::default() }
     }
@@ -96,8 +96,8 @@ impl IscsiTargets {
         let (files, at) = (self.files(volume), Instant::now());
         let result = self.reconcile(target, &files, &mut state.watchdog).await;
         crate::bound_logs(&files.0);
-        // Do not cache the result until the target has started: a head that was granted a moment ago may be
-        // about to listen.
+        // Do not cache the result until the target has started, because a head that was just placed on this
+        // node may be about to listen.
         let is_final = files.record().is_some_and(|record| record.epoch == epoch);
         let outcome = Outcome { epoch, at, result: result.as_ref().map_err(ToString::to_string).copied() };
         state.last = is_final.then_some(outcome);
@@ -118,7 +118,7 @@ impl IscsiTargets {
             && [files.tgtd(), files.portal()].iter().all(|pid| process::find(pid).is_some())
     }
 
-    /// The volumes for which [`Self::stop_serving`] has something to do.
+    /// The volumes that have a target on this node, or remains of one for [`Self::stop_serving`] to remove.
     pub fn served(&self) -> Vec<(ResourceId, Epoch)> {
         let epoch = |volume| self.files(volume).record().map(|record| record.epoch).unwrap_or_default();
         crate::volumes_in(&self.run, "").into_iter().map(|volume| (volume, epoch(volume))).collect()

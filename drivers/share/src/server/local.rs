@@ -69,7 +69,8 @@ impl Files {
         paths.filter(|path| path.extension().is_some_and(|it| it == "pid")).collect()
     }
 
-    /// Lets local processes use a server that responds. Also forgets those that have exited.
+    /// Allows local processes to use the file system directly, once the share's server responds. Also forgets
+    /// the processes that have exited.
     pub(super) fn admit_users(&self, local_use: LocalUse) -> io::Result<()> {
         if local_use == LocalUse::None {
             return Ok(());

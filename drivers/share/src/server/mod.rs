@@ -125,7 +125,7 @@ impl Files {
         }
         ip(format!("-n {namespace} link set lo up")).await?;
         if user == export::User::Tgtd {
-            // The portal gets its address only when the target exists.
+            // Remove the iSCSI portal's address, so that initiators cannot connect until the target exists.
             ip(format!("-n {namespace} address flush dev lo scope global")).await?;
         }
 
@@ -159,8 +159,8 @@ impl Files {
             }
         };
         kill(&servers);
-        // List the local processes after killing the server, because one that registers later finds no
-        // server.
+        // List the local processes that use the share only after killing the server. None is missed, because
+        // a process that registers later finds no server.
         kill(&self.user_files());
     }
 
@@ -190,7 +190,7 @@ struct Record {
     size: u64,
     /// Inode of the head's socket file, which the export holds open.
     socket_inode: u64,
-    /// Whether the use is [`LocalUse::Only`].
+    /// Whether only local processes use the application's files ([`LocalUse::Only`]).
     #[serde(default)]
     is_only_local: bool,
 }
@@ -229,7 +229,7 @@ impl Shares {
         let mut state = self.servers.lock(server.volume).await;
         let (began, files, &Server { epoch, size_mib, local_use, .. }) =
             (Instant::now(), self.server_files(server.volume), server);
-        // The connection closes as soon as ganesha, the export or the head ends.
+        // A closed probe connection reveals immediately that ganesha, the export or the head has ended.
         let has_ended = state.probe.take_if(|probe| probe.connection.is_closed()).is_some();
         let is_valid = |last: &&Outcome| {
             (last.epoch, last.size_mib, last.local_use) == (epoch, size_mib, local_use) && began < last.until
@@ -269,7 +269,7 @@ impl Shares {
         self.server_files(volume).record().map(|record| record.size)
     }
 
-    /// The shares for which [`Self::stop_serving`] has something to do, whether or not they answer.
+    /// The shares that have a server on this node, responsive or not, or remains of one for [`Self::stop_serving`] to remove.
     pub fn served(&self) -> Vec<(ResourceId, Epoch)> {
         let epoch =
             |volume| self.server_files(volume).record().map(|record| record.epoch).unwrap_or_default();
@@ -298,8 +298,8 @@ impl Shares {
                 files.stop(Duration::ZERO).await?;
             } else {
                 let answer = self.ping(server.volume, state).await;
-                // Postpone the upgrade while an application uses the file system directly, because it would
-                // have to restart.
+                // Do not replace an outdated server while an application uses the file system directly,
+                // because the application would have to restart.
                 let is_outdated = answer.is_ok()
                     && files.user_files().is_empty()
                     && files.export().process().is_outdated(&self.config.program);
@@ -308,7 +308,7 @@ impl Shares {
                     return verdict(&files, answer);
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
-                // Report the problem of a start that failed slowly, because no earlier call has seen it.
+                // Report a startup error that occurred after the starting call had returned, because no earlier call has seen it.
                 if answer.is_err() && files.problem().exists() {
                     let problem = verdict(&files, answer);
                     return files.stop(UNMOUNT_TIMEOUT).await.and(problem);
@@ -346,8 +346,8 @@ impl Shares {
         Supervised::at(files.ganesha()).start(&command)
     }
 
-    /// Sends the server on this node a request now, without waiting for [`Self::serve`]. The caller sets the time limit. Whether
-    /// writes succeed is known to the volume's head.
+    /// Probes the share's server on this node immediately, without waiting for [`Self::serve`]. The caller
+    /// sets the time limit. The probe does not test writes; the volume's head knows whether they succeed.
     pub async fn probe(&self, volume: ResourceId) -> io::Result<Usage> {
         let files = self.server_files(volume);
         let usage = self.query_usage(volume, &mut None).await;

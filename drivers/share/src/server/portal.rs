@@ -35,12 +35,14 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Serialize, Deserialize)]
 pub struct Config {
     pub volume: ResourceId,
-    /// The portal's address. tgtd has it too, because discovery returns the address of tgtd's socket.
+    /// The portal's address. tgtd listens at the same address in its own namespace, because iSCSI discovery
+    /// gives initiators the address of tgtd's socket.
     pub address: Ipv4Addr,
     pub user: u32,
 }
 
-/// Runs in tgtd's network namespace, and listens in that of the target.
+/// Runs the portal. The process is in tgtd's network namespace, but its listening socket is in the target's
+/// namespace, where initiators arrive.
 pub fn run(&Config { volume, address, user }: &Config) -> io::Result<()> {
     let listen = || std::net::TcpListener::bind((address, ISCSI_PORT));
     let listener = Namespace::open(&target_namespace(volume))?.run(listen)??;

@@ -152,7 +152,8 @@ pub fn a_repeated_call_spares_a_newer_file_of_the_same_name(rig: &mut Rig) {
     }
     assert_eq!(fs::read_to_string(there.join("moved")).unwrap(), "old");
 
-    // A retried creation succeeds only if it recognises its entry. A VM's entry has no mark in its access time.
+    // A retried creation succeeds only if it recognises the entry as its own, by the random access time that
+    // it has set. An entry that a VM creates has no such time.
     for (procedure, script, meanwhile) in [
         (NFS_PROGRAM::NFSPROC3_CREATE, "set -C; : >$it", ":"),
         (NFS_PROGRAM::NFSPROC3_CREATE, "! (set -C; : >$it)", "touch -c -a -d @1 $it"),
@@ -237,7 +238,7 @@ pub fn large_files_and_directories(rig: &mut Rig) {
     let start = Instant::now();
     expected.iter().for_each(|name| drop(File::create_new(here.join("many").join(name)).unwrap()));
     eprintln!("5000 files created in {:?}", start.elapsed());
-    // A listing continues at another server.
+    // A directory listing continues after a failover to another server.
     let mut listing = fs::read_dir(there.join("many")).unwrap().map(|entry| entry.unwrap().file_name());
     let mut found: Vec<_> = listing.by_ref().take(1500).collect();
     rig.stop(0, server.volume);

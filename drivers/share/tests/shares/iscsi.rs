@@ -150,7 +150,7 @@ pub fn a_target_needs_its_password_and_flushes_every_write(rig: &mut Rig) {
         assert!(!refused.status.success() && cause.contains("Authentication failure"), "{cause}");
     }
     let mut initiator = Initiator::log_in();
-    // A share's export would buffer the second write, as a part of ext4's superblock.
+    // The second write is at the offset of ext4's superblock. A share's export buffers such writes, but an iSCSI export must not.
     for (count, write) in [(1, "write -P 7 1M 4k"), (2, "write -P 8 1024 512")] {
         initiator.run(write);
         assert_eq!([WRITES.load(SeqCst), FLUSHED.load(SeqCst)], [count; 2]);
@@ -182,7 +182,7 @@ pub fn zeroing_a_range_takes_few_requests(rig: &mut Rig) {
     serve(rig, &targets, &head);
     start_router();
     let mut initiator = Initiator::log_in();
-    // Any 48 of these bytes look like the header of a WRITE SAME.
+    // Write data in which any 48 bytes look like the header of a WRITE SAME, which the portal must not take for a command.
     initiator.run("write -P 0x41 0 4M");
     let before = WRITES.load(SeqCst);
     initiator.run("write -z 1M 2M");

@@ -211,7 +211,7 @@ pub fn the_locks_of_a_silent_node_expire_and_its_late_writes_are_refused(rig: &m
     drop(other);
     kill_process(client, Signal::CONT).unwrap();
 
-    // The child closes its copy of `late`.
+    // Run a child process, which closes its inherited copy of `late`. That must not consume the descriptor's write error.
     shell(Path::new("/"), "true");
     assert!(late.sync_all().is_err());
     for holder in &mut holders {

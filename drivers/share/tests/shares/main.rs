@@ -65,8 +65,9 @@ const NIGHTLY: &[Test] = tests![
     clients::large_files_and_directories
 ];
 
-/// The shell stays the first process: when it ends, the kernel kills all others, even if the test waits for a mount.
-/// Test servers of other pid namespaces would look abandoned, so `/var/tmp` hides them.
+/// Script that runs a test in its namespaces. The shell stays PID 1, so that when it ends, the kernel kills
+/// all other processes, even if the test waits for a mount. A tmpfs on `/var/tmp` hides the test servers of
+/// other pid namespaces, which would look abandoned.
 const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs tmpfs /var/tmp && timeout -s KILL 300 "$0"; exit $?"#;
 
 fn main() -> ExitCode {

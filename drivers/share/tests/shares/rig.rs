@@ -60,9 +60,10 @@ pub fn pid(file: &str) -> Pid {
     process::find(&Path::new("/run").join(file).with_extension("pid")).unwrap()
 }
 
-/// Keeps the calling thread's files from the servers that other threads start: closing an inherited one waits for the share.
+/// Gives the calling thread its own descriptor table, so that servers started by other threads do not inherit
+/// its files. Closing an inherited file would make a server wait for the share.
 pub fn separate_files() {
-    // No copy is kept: that of a pipe would keep another thread from reading to its end.
+    // Close the copied descriptors, or a copy of a pipe would keep its reader from seeing EOF.
     // SAFETY: the thread has opened nothing yet, and exchanges no descriptor with another one.
     #[allow(unsafe_code, reason = "no safe function unshares descriptors")]
     let result = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
@@ -239,7 +240,8 @@ impl Rig {
         }
     }
 
-    /// One socket for successive heads. To the driver they are one head, which disconnects when its volume has grown.
+    /// Puts successive heads behind one socket. To the driver they look like one head, which disconnects when
+    /// its volume has grown.
     pub fn lasting(&self, server: &Server) -> Server {
         let (head, head_socket) = (server.head_socket.clone(), PathBuf::from("/run/lasting.sock"));
         let listener = self.runtime.block_on(async { UnixListener::bind(&head_socket) }).unwrap();

@@ -31,7 +31,7 @@ impl Writer {
         let (counter, stopped) = (done.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             rig::separate_files();
-            // A takeover may refuse an exclusive creation, so the writer uses none.
+            // The writer uses no exclusive creation, because that may fail during a failover.
             fs::create_dir_all(&dir).unwrap();
             let mut log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
             for number in (0..).take_while(|_| !stopped.load(SeqCst)) {
@@ -81,7 +81,7 @@ pub fn a_takeover_is_a_pause_and_loses_nothing(rig: &mut Rig) {
         let device = loop_device(from, &server);
         rig.signal_head(&server, Signal::KILL);
         rig.stop(from, server.volume);
-        // The next server gets another loop device, as on another node.
+        // Occupy the freed loop device, so that the next server gets a different one, as it would on another node.
         let other =
             format!("truncate -s 4M {to}.img; mke2fs -q {to}.img; mkdir {to}; mount -o loop {to}.img {to}");
         shell(Path::new("/run"), &other);
@@ -98,11 +98,11 @@ pub fn a_takeover_is_a_pause_and_loses_nothing(rig: &mut Rig) {
 pub fn a_frozen_head_is_left_by_force(rig: &mut Rig) {
     let old = rig.share(256);
     let dir = rig.mount(1, old.volume);
-    // No later operation commits the journal for these changes.
+    // These changes must be durable by themselves, because the head stops before any later operation can commit the journal.
     shell(&dir, "echo long > file; truncate -s 2 file; chmod 640 file");
     rig.signal_head(&old, Signal::STOP);
     let writer = Writer::start(dir.join("a"));
-    // Other users of loop devices do not wait for this one.
+    // Listing the machine's loop devices must not block on the share's hung device.
     assert!(Command::new("losetup").arg("--all").output().unwrap().status.success());
     let new = rig.head(old.volume, 256);
     rig.serve(0, &new);
@@ -318,7 +318,7 @@ pub fn a_damaged_block_fails_only_its_own_file(rig: &mut Rig) {
     let block = fs::read(image(server.volume)).unwrap().chunks(4096).position(|it| it == damaged).unwrap();
     rig.serve(0, &rig::damaged_head(&server, block as u64 * 4096));
 
-    // The other node has nothing in its cache.
+    // Read through the other node, which has nothing in its cache.
     let dir = rig.mount(1, server.volume);
     assert_eq!(fs::read(dir.join("damaged")).unwrap_err().raw_os_error(), Some(libc::EIO));
     assert_eq!(fs::read(dir.join("intact")).unwrap(), intact);

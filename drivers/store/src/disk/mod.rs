@@ -76,7 +76,7 @@ pub struct FileDisk {
 
 impl FileDisk {
     pub fn new(file: File, engine: &Engine) -> io::Result<Self> {
-        // Without `O_DIRECT`, I/O goes through the page cache, and is just as durable.
+        // Ignore the error: without `O_DIRECT`, I/O goes through the page cache, and is just as durable.
         let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT);
         Ok(Self { length: Cell::new(file.metadata()?.len()), file: Arc::new(file), engine: engine.clone() })
     }
@@ -166,7 +166,7 @@ fn execute_blocking(file: &File, mut operation: Operation, length: u64) -> io::R
     Ok(into_buffer(operation))
 }
 
-/// A file that is deleted after a crash, so it needs no syncs.
+/// A disk that skips syncs, for a temporary file that is deleted after a crash.
 pub struct Scratch<D>(pub D);
 
 impl<D: Disk> Disk for Scratch<D> {

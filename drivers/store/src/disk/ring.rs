@@ -52,7 +52,7 @@ struct Driver {
 impl Ring {
     pub(super) fn start() -> io::Result<Rc<Self>> {
         let uring = IoUring::new(IN_FLIGHT_MAX)?;
-        // Linux 5.6 added this feature together with the operations that are used here.
+        // Use this feature as a test for Linux 5.6, which also added the io_uring operations that the store needs.
         if !uring.params().is_feature_rw_cur_pos() {
             return Err(io::ErrorKind::Unsupported.into());
         }
@@ -87,7 +87,7 @@ impl Driver {
         loop {
             self.push(&ring);
             if !self.uring().submission().is_empty() {
-                // Entries that were not submitted stay in the queue.
+                // Ignore the error: entries that were not submitted stay in the queue for the next attempt.
                 let _ = self.uring().submit();
             }
             if self.complete() > 0 {

@@ -38,12 +38,12 @@ const CHUNK: usize = CHUNK_BYTES as usize;
 const GROUP_PAGES: usize = 256;
 const GROUP_SLOTS: usize = GROUP_PAGES * PAGE_RECORDS;
 const GROUP_BYTES: usize = GROUP_PAGES * BLOCK + GROUP_SLOTS * CHUNK;
-/// Maximum growth step in pages of records; below it the file doubles. It costs one sync for 192 MiB of
-/// slots.
+/// Maximum number of record pages by which the file grows at one time; a smaller file doubles instead. Each
+/// growth costs one sync, and adds up to 192 MiB of slots.
 const GROWTH_PAGES_MAX: usize = 32;
 /// Maximum number of chunks saved in one step, which bounds the memory of one write or trim to 4 MiB.
 const SAVE_CHUNKS_MAX: u64 = 64;
-/// Maximum number of slots that one commit frees. The guest's writes share that commit.
+/// Maximum number of slots that one commit frees. It is limited because the guest's writes share that commit, and so wait for it.
 const RECLAIM_SLOTS_MAX: usize = 1024;
 
 fn page_offset(page: usize) -> u64 {
@@ -58,7 +58,7 @@ pub(super) struct SnapshotFile {
     pub(super) number: u64,
     disk: Rc<dyn Disk>,
     pub(super) table: RefCell<Table>,
-    /// Locks on chunks. A writer holds its lock until the saved version is durable.
+    /// Per-chunk locks. A writer holds a chunk's lock until the chunk's old contents are durable in the snapshot file.
     pub(super) locks: Locks,
     /// Held while records or the header are written.
     committing: Mutex<()>,
@@ -93,7 +93,8 @@ impl SnapshotFile {
         }
     }
 
-    /// Opens the snapshot file. Fails if it or the store's file is an outdated copy.
+    /// Opens the snapshot file. Fails if it does not match the store's file, because one of the two was
+    /// replaced with an earlier copy.
     pub(super) async fn open(store: &Store, directory: &dyn SnapshotDirectory) -> io::Result<Self> {
         let live = store.header();
         let file = Self::new(live.snapshot_file, directory.open(live.snapshot_file).await?);
@@ -151,8 +152,8 @@ impl SnapshotFile {
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    /// Stops using the snapshot file after an error. An error that may be transient also stops the store, so
-    /// that the snapshots are preserved.
+    /// Stops using the snapshot file after an error. If the error may be transient, the store is stopped too,
+    /// because further writes would invalidate snapshots that are still intact.
     fn fail(&self, store: &Store, error: &io::Error) {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let is_full = matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge);
@@ -197,7 +198,7 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// The changed pages of records, and the header.
+    /// Returns the disk writes of a commit: the changed pages of records, and the header.
     fn take_writes(&self, commits: u64, generation: u64) -> Vec<Operation> {
         let (mut table, mut buffer) = (self.table.borrow_mut(), Buffer::zeroed(BLOCK));
         let (changed, pages) = (std::mem::take(&mut table.changed_pages), table.records.len() / PAGE_RECORDS);
@@ -237,8 +238,8 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Writes a chunk's saved version, and stages it for the next commit. Its checksum is computed, and so is
-    /// its digest if that is 0.
+    /// Writes a saved version of a chunk to a free slot, and stages its record for the next commit. Fills in
+    /// `version.checksum`, and also `version.digest` if the caller left it 0.
     pub(super) async fn add(&self, store: &Store, mut version: Version, data: &[u8]) -> io::Result<()> {
         let slot = self.allocate(store).await?;
         if !is_zero(data) {
@@ -261,7 +262,8 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Reads a chunk's saved version. A damaged one is staged as lost, until a later read succeeds.
+    /// Reads a saved version of a chunk. If it is damaged, its record is marked as lost (durably with the
+    /// next commit) until a later read succeeds.
     pub(super) async fn load(&self, store: &Store, slot: usize, version: Version) -> io::Result<Buffer> {
         let lost =
             || damage(format!("the snapshot's chunk at offset {} is damaged", version.chunk * CHUNK_BYTES));
@@ -303,7 +305,7 @@ impl SnapshotFile {
         self.table.borrow().find(chunk, serial)
     }
 
-    /// Reads locked bytes that have not changed since the last snapshot.
+    /// Reads bytes from the store that have not changed since the last snapshot. The caller holds the locks on their chunks.
     pub(super) async fn read_unchanged(&self, store: &Store, bytes: Range<u64>) -> io::Result<Buffer> {
         let was_verified = self.table.borrow().last().is_some_and(|last| last.is_verified);
         if was_verified && store.has_unverified(bytes.clone()).await? {
@@ -318,7 +320,8 @@ impl SnapshotFile {
         for part in split(chunks(&(bytes.start..end)), SAVE_CHUNKS_MAX) {
             let _lock = self.locks.lock(part.clone(), Mode::Exclusive).await;
             self.ensure_valid()?;
-            // Fail under the lock, because the next writer must not rely on a version that is only staged.
+            // On an error, disable the snapshot file before releasing the lock. Otherwise the next writer
+            // could rely on a saved version that was never committed.
             self.save_locked(store, part, change).await.inspect_err(|error| self.fail(store, error))?;
         }
         Ok(())

@@ -40,19 +40,21 @@ use crate::{Replica, Store, disk::Disk, is_damage, is_unreadable};
 /// The digest of a chunk whose contents are not known. Two such chunks are not equal.
 pub const UNKNOWN_DIGEST: u64 = u64::MAX;
 
-/// Where a replica's snapshot files are. A number is never used again after the store's header has named it.
+/// The directory of a replica's snapshot files, each identified by a number. A number is never reused once
+/// the store's header has referred to it.
 pub trait SnapshotDirectory {
     /// Creates an empty file whose name is durable.
     fn create(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
     fn open(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
-    /// Frees the file's space, although it is still open. `failure` is given if snapshots are lost with it.
+    /// Removes a snapshot file and frees its space, even though it is still open. If snapshots are lost with
+    /// the file, `failure` gives the reason.
     fn remove(&self, number: u64, failure: Option<String>) -> LocalBoxFuture<'_, ()>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotSpec {
     pub id: u128,
-    /// An opaque index, which the store only persists.
+    /// A number that the caller attaches to the snapshot. The store persists it without interpreting it.
     pub index: u64,
     pub size_bytes: u64,
 }
@@ -69,7 +71,7 @@ pub struct SnapshotInfo {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Write,
-    /// Zeroing leaves a chunk of zeros unchanged.
+    /// The range is zeroed. This does not change a chunk that is already zero, so such a chunk need not be saved.
     Zero,
 }
 
@@ -84,15 +86,15 @@ enum Origin {
 pub(crate) struct Snapshots {
     directory: Option<Box<dyn SnapshotDirectory>>,
     file: RefCell<Option<Rc<SnapshotFile>>>,
-    /// Held while saved chunk versions are freed, because after a crash a new snapshot with the lowest serial
-    /// would read them.
+    /// Held while unused chunk versions are freed. No snapshot may start to be received meanwhile: it gets
+    /// the lowest serial, so after a crash it would read the versions that were not freed yet.
     reclaiming: Mutex<()>,
     /// Held while a snapshot is added or removed.
     listing: Mutex<()>,
     discarding: Mutex<()>,
 }
 
-/// Whether a file is missing, truncated or damaged.
+/// Whether the error is permanent: the file is missing, truncated or damaged.
 fn is_permanent(error: &io::Error) -> bool {
     is_damage(error) || matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
@@ -104,7 +106,8 @@ impl Replica {
         if number != 0 {
             let mut opened = SnapshotFile::open(&store, &*directory).await;
             if opened.as_ref().is_err_and(is_unreadable) {
-                // A sector counts as bad only if it fails again on a disk that works.
+                // The read error may be transient. Check with a checkpoint that the disk works, and retry;
+                // only a second failure counts as a bad sector.
                 store.checkpoint().await?;
                 opened = SnapshotFile::open(&store, &*directory).await;
             }
@@ -136,10 +139,10 @@ impl Replica {
         }
     }
 
-    /// The snapshots in the order of their serials. An id occurs twice while a damaged snapshot is received
-    /// again.
+    /// Lists the snapshots by serial number. An id occurs twice while the replacement of a damaged snapshot
+    /// is being received.
     pub fn snapshots(&self) -> Vec<SnapshotInfo> {
-        // A store that has stopped accepts no write, so its snapshots stay valid.
+        // If the store has stopped, list the snapshots even though their file has failed: no write can have invalidated them.
         let has_stopped = self.store().ensure_usable().is_err();
         let Some(file) = self.snapshot_file().filter(|file| has_stopped || !file.has_ended.get()) else {
             return Vec::new();
@@ -171,7 +174,8 @@ impl Replica {
         self.complete(&self.begin(spec, Origin::Taken).await?).await
     }
 
-    /// Starts a snapshot with arbitrary contents, which only [`DurableSnapshot::put`] changes. One is received at a time.
+    /// Starts receiving a snapshot. Its initial contents are arbitrary, and only [`DurableSnapshot::put`]
+    /// changes them. Only one snapshot can be received at a time.
     pub async fn begin_receive(&self, spec: SnapshotSpec) -> io::Result<DurableSnapshot> {
         if spec.size_bytes > self.store().header().size_bytes {
             return Err(io::Error::other("the snapshot is larger than the replica"));
@@ -250,8 +254,8 @@ impl Replica {
         Ok(file)
     }
 
-    /// Starts a snapshot, which exists only in memory until it is complete. The caller holds the lock on the
-    /// list.
+    /// Starts a snapshot, which exists only in memory until it is complete. The caller holds the `listing`
+    /// lock.
     async fn begin(&self, spec: SnapshotSpec, origin: Origin) -> io::Result<DurableSnapshot> {
         let (store, file) = (self.store(), self.ensure_file().await?);
         let slot = file.allocate(store).await?;
@@ -296,7 +300,7 @@ impl Replica {
         }
     }
 
-    /// Discards the snapshots by overwriting the store's header, which needs no space.
+    /// Discards all snapshots by removing the reference to their file from the store's header. This works on a full disk too.
     async fn discard(&self, file: &SnapshotFile, failure: Option<String>) -> io::Result<()> {
         file.has_ended.set(true);
         let _discarding = self.durable.discarding.lock().await;

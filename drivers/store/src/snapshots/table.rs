@@ -11,7 +11,8 @@ use crate::CHUNK_BYTES;
 pub(super) const RECORD_NUMBERS: usize = 5;
 pub(super) const SECTOR_RECORDS: usize = 12;
 pub(super) const PAGE_RECORDS: usize = 8 * SECTOR_RECORDS;
-/// The first snapshot serial. Later ones are assigned both above and below it.
+/// Serial number of the first snapshot. It leaves room on both sides: snapshots taken later get higher
+/// serials, and received ones get lower serials.
 const FIRST_SERIAL: u64 = 1 << 48;
 
 /// The earlier contents of one chunk.
@@ -29,11 +30,12 @@ pub(super) struct Version {
 #[derive(Clone, Copy)]
 pub(super) struct Point {
     pub(super) spec: SnapshotSpec,
-    /// The snapshot's serial, which is even. Received chunks have this serial, and chunks saved before a
-    /// write have the next one.
+    /// The snapshot's serial number, which is always even. Chunk versions received for this snapshot are
+    /// stored under `serial`, and those saved before a write under `serial + 1`.
     pub(super) serial: u64,
     pub(super) is_complete: bool,
-    /// The store had no unverified block at this point, so one that appears in an unchanged chunk is damage.
+    /// Whether the store had no unverified block (one left in doubt by a crash) when the snapshot was taken.
+    /// If so, a block that later becomes unverified in a chunk that was not written must be damaged.
     pub(super) is_verified: bool,
 }
 
@@ -82,11 +84,11 @@ pub(super) struct Table {
     pub(super) points: BTreeMap<u64, (usize, Point)>,
     /// Range that contains the serials of all records. Both ends are even.
     pub(super) serials: Range<u64>,
-    /// Slots by chunk and serial.
+    /// The slot of each saved chunk version, keyed by chunk number and serial.
     versions: BTreeMap<(u64, u64), usize>,
     /// The number of versions with data, by serial.
     counts: BTreeMap<u64, u64>,
-    /// Chunks that have had a lost version.
+    /// Chunks of which a saved version was marked as lost at some time.
     lost: BTreeSet<u64>,
 }
 

@@ -22,8 +22,8 @@ pub struct DurableSnapshot {
 }
 
 impl DurableSnapshot {
-    /// Fails if the snapshot has been removed. This must be the last step of a query, because no chunks are
-    /// saved for a removed snapshot.
+    /// Fails if the snapshot has been removed. Call it at the end of a query: after a removal, writes stop
+    /// saving old chunks, so the query may have seen newer data.
     fn ensure_exists(&self) -> io::Result<()> {
         self.file.ensure_valid()?;
         let exists = self.file.table.borrow().points.contains_key(&self.serial);
@@ -57,9 +57,10 @@ impl DurableSnapshot {
         Ok(Buffer::from(&chunk[(part.start % CHUNK_BYTES) as usize..][..(part.end - part.start) as usize]))
     }
 
-    /// [`Store::chunk_digests`] at the snapshot's instant.
+    /// Returns the chunks' digests as of the time of the snapshot. See [`Store::chunk_digests`].
     pub async fn chunk_digests(&self, store: &Store, chunks: Range<u64>) -> io::Result<Vec<u64>> {
-        // Query the store first, because a write that overtakes the query will have saved the old digest.
+        // Query the store before the saved versions. If a concurrent write changes a chunk, it has first
+        // saved the old digest, which the loop below then finds.
         let mut digests = store.chunk_digests(chunks.clone()).await?;
         for (chunk, digest) in chunks.zip(&mut digests) {
             if chunk >= self.spec.size_bytes.div_ceil(CHUNK_BYTES) {
@@ -78,7 +79,8 @@ impl DurableSnapshot {
         let first = region.saturating_mul(count);
         let mut digests = self.chunk_digests(store, first..first.saturating_add(count)).await?;
         for digest in digests.iter_mut().filter(|digest| **digest == UNKNOWN_DIGEST) {
-            // A random digest matches nothing, so the segment is read.
+            // Replace an unknown digest with a random one. It matches no earlier digest, so the caller reads
+            // the segment instead of skipping it.
             *digest = RandomState::new().hash_one(region);
         }
         Ok(digests.chunks((count as usize).div_ceil(REGION_SEGMENTS)).map(combine).collect())
@@ -88,7 +90,8 @@ impl DurableSnapshot {
         Ok(combine(&self.segment_digests(store, region).await?))
     }
 
-    /// Sets one whole chunk of a snapshot that is being received, at most once. A chunk that has these contents takes no space.
+    /// Sets one whole chunk of a snapshot that is being received, at most once. Nothing is stored if the
+    /// snapshot already reads the same contents there.
     pub async fn put(&self, store: &Store, chunk: u64, data: &[u8]) -> io::Result<()> {
         let range = self.range(chunk.saturating_mul(CHUNK_BYTES), data.len())?;
         let _lock = self.file.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;

@@ -11,17 +11,17 @@ use crate::{
 /// The number of segments in a region. A segment is the unit in which backups read and store a volume.
 pub const REGION_SEGMENTS: usize = 4;
 
-/// Constant mixed into the digests of blocks that may be read from an image. Unwritten blocks are zeros in a
-/// flattened replica of the same volume, so the two must not compare as equal.
+/// Constant mixed into the digests of blocks that may be read from the base image. In a flattened replica,
+/// which has no base image, an unwritten block reads as zeros instead, so its digest must differ.
 const FROM_IMAGE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Where the bytes of an extent come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// Zeros beyond the image.
+    /// Zeros beyond the end of the base image.
     Hole,
     Image,
-    /// Zeros in place of the image.
+    /// Zeros that have overwritten data of the base image.
     Zeroed,
     Data,
 }
@@ -77,9 +77,9 @@ impl Store {
         Ok(extents)
     }
 
-    /// A digest that two replicas of one volume share only if they should have the same contents in the
-    /// region. Damage does not change it. It is 0 for a region beyond the image that was never written, or is
-    /// beyond the end.
+    /// Returns a region's digest. Two replicas of a volume have equal digests only if they should have the
+    /// same contents there; damage does not change the digest. It is 0 for a never-written region beyond the
+    /// base image, and for a region beyond the volume's end.
     pub async fn region_digest(&self, index: u64) -> io::Result<u64> {
         Ok(self.digest_of_entries(index).await? ^ self.image_salt(index * self.header().region_blocks()))
     }
@@ -118,8 +118,8 @@ impl Store {
         Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
     }
 
-    /// A digest for each chunk, which replicas of one volume share only for equal contents, or
-    /// [`UNKNOWN_DIGEST`]. It is 0 for a chunk that is known to be zero, or is beyond the end.
+    /// Returns a digest for each chunk, or [`UNKNOWN_DIGEST`]. Equal digests on two replicas of a volume imply equal
+    /// contents. The digest is 0 for a chunk that is known to be zero, or is beyond the volume's end.
     pub async fn chunk_digests(&self, chunks: Range<u64>) -> io::Result<Vec<u64>> {
         const BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES;
         self.ensure_usable()?;

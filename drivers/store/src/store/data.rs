@@ -20,8 +20,9 @@ impl Store {
     pub async fn read(&self, offset: u64, bytes: usize) -> io::Result<Buffer> {
         let blocks = self.blocks(&(offset..offset.saturating_add(bytes as u64)))?;
         let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
-        // Check after locking: the lock's previous holder may have failed to store that it accepted an
-        // unverified block, so a witness could still replace that block.
+        // Check only after locking, because the lock's previous holder may have stopped the store. It does so
+        // if it accepts a block left in doubt by a crash but cannot persist that. Such a block must not be
+        // read, since another replica's version could still replace it.
         self.ensure_usable()?;
         let mut parts = Vec::new();
         for part in self.by_region(blocks) {
@@ -36,7 +37,7 @@ impl Store {
         })
     }
 
-    /// Reads locked blocks of one region.
+    /// Reads blocks within one region. The caller holds their locks.
     async fn read_blocks(&self, blocks: Range<u64>) -> io::Result<Buffer> {
         let region = self.region_of(blocks.start).await?;
         let (mut buffer, bad) = self.read_verified(&region, &blocks).await?;
@@ -59,8 +60,8 @@ impl Store {
         Ok(buffer)
     }
 
-    /// Reads locked blocks of one region as they are stored. Also returns which are damaged, and records that
-    /// durably.
+    /// Reads blocks within one region without decrypting them; the caller holds their locks. Also returns
+    /// which blocks are damaged, and records that durably.
     pub(super) async fn read_verified(
         &self,
         region: &Region,
@@ -125,7 +126,8 @@ impl Store {
         for block in edges {
             match self.read_blocks(block..block + 1).await {
                 Ok(present) => padded[bytes_of(&(blocks.start..block))..][..BLOCK].copy_from_slice(&present),
-                // A damaged image fails the write instead, because the image can be repaired.
+                // Give up a damaged block of the replica as lost. Damage in the base image fails the write
+                // instead, because the image can be repaired.
                 Err(error) if is_damage(&error) && !is_image_damage(&error) => lost.push(block),
                 Err(error) => return Err(error),
             }
@@ -157,7 +159,8 @@ impl Store {
         written
     }
 
-    /// Sets the entries of blocks that have been written, so that they survive the process.
+    /// Updates the checksum entries of blocks that were just written. Flushes or journals them where needed
+    /// for the write to survive a crash of the process.
     async fn commit(
         &self,
         writer: &Writer<'_>,
@@ -171,7 +174,8 @@ impl Store {
         if self.settles_durably.get() && before.iter().any(|entry| entry.is_unverified()) {
             return self.flush_settled().await;
         }
-        // Flush now, because crash recovery would keep the old entry of a damaged block.
+        // If the write replaced a damaged block, flush immediately. Otherwise crash recovery would keep the
+        // old entry, which says that the block is damaged.
         if before.into_iter().any(Entry::is_damaged) {
             return self.flush().await;
         }
@@ -181,7 +185,7 @@ impl Store {
         }
     }
 
-    /// The entry of a block that is stored as these bytes.
+    /// Computes a block's checksum entry from its bytes on disk.
     pub(super) fn entry_of(&self, block: u64, stored: &[u8]) -> Entry {
         if is_zero(stored) { self.zero_entry(block) } else { Entry::of(stored) }
     }

@@ -25,15 +25,15 @@ impl Journal {
         self.file.write_all_at(&vec![1; (blocks.end - blocks.start) as usize], HEADER_BYTES + blocks.start)
     }
 
-    /// Clears the journal once all entries are durable. A record that remains is harmless, because its block
-    /// never reads from the image again.
+    /// Clears the journal once all block entries are durable. A leftover record is harmless: it only says
+    /// that a block of the base image was overwritten, which stays true.
     pub(super) fn clear(&self) {
         if !self.is_empty.get() {
             self.is_empty.set(self.file.set_len(HEADER_BYTES).is_ok());
         }
     }
 
-    /// Discards the journal after a failed sync, because the file may lack the blocks that it lists.
+    /// Discards the journal after a failed sync, because the blocks that it lists may never have reached the replica's file.
     pub(super) fn discard(&self) {
         // Nothing else can be done about a failure, and the head resends these writes.
         let _ = self.file.set_len(0);
@@ -57,8 +57,8 @@ impl Store {
         Ok(())
     }
 
-    /// Replays the journal. [`Self::open`] has synced the data. The recovery of a region computes the
-    /// checksums of all blocks that do not read from the image.
+    /// Replays the journal, which lists the overwritten blocks of the base image. [`Self::open`] has already synced their data.
+    /// Their checksums are computed when their region is recovered, as for every block that is not read from the image.
     async fn apply_journal(&self, file: &File, journal_blocks: u64) -> io::Result<()> {
         let (header, dirty) = (self.header(), self.unrecovered.borrow().clone());
         for region in dirty {

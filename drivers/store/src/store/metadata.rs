@@ -54,7 +54,7 @@ impl Store {
             Ok(_) => return Err(self.fail("another program has changed the file".into())),
             Err(error) => error,
         };
-        // If the table is gone too, more than a sector has failed.
+        // Repair the header only if the region table is still readable. Otherwise the failure is larger than one bad sector.
         let table = read(&*self.disk, table_offset(0), BLOCK).await;
         let has_table = table.is_ok_and(|page| Summary::decode_page(&page, 0).iter().any(Option::is_some));
         let is_bad_sector = has_table && (is_damage(&error) || is_unreadable(&error));

@@ -59,10 +59,10 @@ pub struct Store {
     cipher: Option<Rc<Cipher>>,
     /// The header as it is on disk.
     header: Cell<Header>,
-    /// The region table, in whole pages. A summary is set here before it is written to disk, so it must be
-    /// true by then.
+    /// The region table: a summary for each region, padded to whole pages. A summary must already be valid
+    /// when it is set here, because it may be written to disk at any time afterwards.
     table: RefCell<Vec<Summary>>,
-    /// All dirty regions that have been recovered, and some clean ones.
+    /// The regions that are loaded in memory: all dirty ones that have been recovered, and some clean ones.
     regions: RefCell<BTreeMap<u64, Rc<Region>>>,
     /// Regions that were dirty when the file was opened, and have not been loaded since.
     unrecovered: RefCell<BTreeSet<u64>>,
@@ -73,12 +73,13 @@ pub struct Store {
     /// Pages of entries that the next flush must write, by region and page.
     urgent: RefCell<BTreeSet<(u64, usize)>>,
     journal: Option<Journal>,
-    /// The header had a record of witnesses when the file was opened.
+    /// Whether the header had a witness record when the file was opened. That record names the replicas that
+    /// can resolve the blocks left unverified by a crash.
     had_witnesses: bool,
-    /// Whether changes to unverified blocks must be durable, because the header has a witness record, or is
-    /// about to.
+    /// Whether overwriting or accepting an unverified block needs an immediate flush. It does while the
+    /// header has, or is about to get, a witness record, which lets other replicas replace such blocks.
     settles_durably: Cell<bool>,
-    /// Held while the record of witnesses is changed.
+    /// Held while the header's witness record (the replicas that can resolve unverified blocks) is changed.
     recording: Mutex<()>,
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
@@ -198,7 +199,7 @@ impl Store {
         self.stop(why)
     }
 
-    /// Refuses all further requests. The files are as after a crash of the process.
+    /// Makes the store refuse all further requests. Its files are left in the same state as if the process had crashed.
     pub(crate) fn stop(&self, why: String) -> io::Error {
         io::Error::other(self.failure.borrow_mut().get_or_insert(why).clone())
     }
@@ -248,7 +249,8 @@ impl Store {
         (self.header().entries_offset(region) + (page * BLOCK) as u64, Entry::encode(part))
     }
 
-    /// Pages of entries that may be written before their blocks are durable. Their blocks are then verified after a crash.
+    /// Takes changed pages of checksum entries that are safe to write before their blocks are durable. Blocks
+    /// that match these entries count as verified after a crash.
     fn take_changed_pages(&self) -> Vec<(u64, Buffer)> {
         let (urgent, mut pages) = (self.urgent.borrow(), Vec::new());
         for (index, region) in self.regions.borrow().iter().filter(|(it, _)| self.summary(**it).is_dirty()) {
@@ -269,7 +271,8 @@ impl Store {
         futures::future::join_all(writes).await.into_iter().collect()
     }
 
-    /// Flushes, and stores the next generation. A file with that generation has all writes that had completed before this call.
+    /// Flushes, then increments the generation in the header. Any copy of the file with that generation has
+    /// all writes that completed before this call.
     pub async fn checkpoint(&self) -> io::Result<u64> {
         self.flush().await?;
         let _metadata = self.metadata.lock().await;

@@ -19,16 +19,17 @@ const CACHED_MAX: usize = 2048;
 /// Maximum number of dirty regions, so that at most 24 GiB are reread after a crash. Random writes to more
 /// than that cost extra syncs.
 const DIRTY_MAX: usize = 1536;
-/// A region is cleaned after this many ticks without a write, and leaves memory after this many without any
-/// use.
+/// A region is cleaned after this many ticks without a write, and is evicted from memory after this many
+/// without any use.
 const QUIET_TICKS: u64 = 10;
-/// A region is also cleaned while it is being written to: a partly dirty one after [`QUIET_TICKS`], and any
-/// other after this many ticks.
+/// Ticks after which a wholly dirty region is cleaned even though it is still being written to. For a partly
+/// dirty region, the limit is [`QUIET_TICKS`].
 const DIRTY_TICKS_MAX: u64 = 60;
 /// Maximum number of regions that are cleaned in one tick while they are being written to, because their
 /// writers must wait.
 const RENEWED_MAX: usize = 32;
-/// After this many syncs within one tick, entire regions are marked dirty.
+/// Maximum number of syncs per tick that mark single parts of regions dirty. Beyond it, entire regions are
+/// marked dirty, which saves syncs.
 const PART_MARKINGS_MAX: u32 = 16;
 /// Interval in ticks at which a region that stays wholly dirty is verified.
 const VERIFY_TICKS: u64 = 600;
@@ -214,8 +215,8 @@ impl Store {
         if let Some(entries) = self.rebuild_entries(index, &entries).await? {
             return Ok((entries, Stored::Recomputed));
         }
-        // Leave the stored entries on disk until the region is written to, because a later attempt may read
-        // them correctly.
+        // The entries cannot be rebuilt, so flag the region as damaged. Do not overwrite them on disk before
+        // the region's next write, because a later read may return them intact.
         if !summary.has_damage() {
             let _metadata = self.metadata.lock().await;
             self.set_summary(index, summary.with_damage());
@@ -282,7 +283,8 @@ impl Store {
             Err(error) if is_unreadable(&error) => {}
             result => return result.map(|buffer| Pages { buffer, unreadable: Vec::new() }),
         }
-        // If this fails too, the whole disk has failed, and no block is to blame.
+        // Read the header as a test. If that fails too, the whole disk has failed, and no single block should
+        // be marked as damaged.
         read(&*self.disk, 0, BLOCK).await?;
         let mut pages = Pages { buffer: crate::Buffer::zeroed(bytes), unreadable: Vec::new() };
         for at in 0..bytes / BLOCK {
@@ -320,7 +322,8 @@ impl Store {
             want();
             let _metadata = self.metadata.lock().await;
             if !region.marked.get().covers(needed) {
-                // Register again, because a failed batch removes the region from the wanted set.
+                // Add the region to `wanted` again: while we waited for the lock, another writer's failed
+                // `mark_wanted` may have removed it.
                 want();
                 self.mark_wanted().await?;
             }
@@ -414,7 +417,8 @@ impl Store {
         self.verify_dirty(now).await
     }
 
-    /// Finds damage before a crash can hide it: in new dirty parts, and in one region that stays wholly dirty.
+    /// Verifies newly dirty parts, and one region that stays wholly dirty. After a crash, damage there could
+    /// not be distinguished from a write.
     async fn verify_dirty(&self, now: u64) -> io::Result<()> {
         let is_dirty = |region: &&Rc<Region>| self.summary(region.index).is_dirty();
         let dirty: Vec<Rc<Region>> = self.regions.borrow().values().filter(is_dirty).cloned().collect();
@@ -457,8 +461,8 @@ impl Store {
         self.clean_locked(self.idle_dirty_regions()).await
     }
 
-    /// Like `clean`, but fails if a region is in use. After a success, the next process finds none of this
-    /// one's writes unverified.
+    /// Like `clean`, but fails if a region is being written to. After a success, no earlier write is left
+    /// unverified when the file is next opened.
     pub async fn clean_all(&self) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
         if self.regions.borrow().values().any(|region| region.writers.get() > 0) {

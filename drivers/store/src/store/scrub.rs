@@ -14,8 +14,9 @@ use crate::{
 };
 
 impl Store {
-    /// Added to the offset for [`Self::checksum`] by a caller that has consulted the witnesses. A lost checksum is then
-    /// returned as a value that no block matches. Release 0.3 neither sets nor reads this flag.
+    /// Flag to add to the offset passed to [`Self::checksum`], once the caller has tried to recover the block
+    /// from other replicas. A lost checksum is then returned as a value that no block matches, instead of an
+    /// error. Release 0.3 neither sets nor reads this flag.
     pub const OR_LOST: u64 = 1;
 
     /// Verifies the next written blocks from `offset` on, at most 1 MiB. Returns the offset at which to continue, and how many

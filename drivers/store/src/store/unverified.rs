@@ -29,8 +29,9 @@ pub fn contradicted(offset: u64, own: &mut [u64], witness: &[u64]) -> Vec<u64> {
     offsets
 }
 
-/// Returns the offsets of the blocks that recovery found damaged and without a checksum. Any version that a witness can read
-/// may replace them. `own` are the [`Store::entries`] from `offset` on.
+/// Returns the offsets of the blocks that crash recovery found damaged and without a checksum. They may be
+/// replaced with any readable version from a witness (a replica that has all flushed writes to them). `own`
+/// are this replica's [`Store::entries`] from `offset` on.
 pub fn lost_at_crash(offset: u64, own: &[u64]) -> Vec<u64> {
     let blocks = own.iter().zip((offset..).step_by(BLOCK));
     blocks.filter(|(entry, _)| Entry(**entry) == Entry::LOST_AT_CRASH).map(|(_, offset)| offset).collect()
@@ -70,7 +71,8 @@ impl Store {
         Ok(found)
     }
 
-    /// A number for each of the blocks from `offset` on, for [`contradicted`]. Blocks beyond the end count as damaged.
+    /// Returns the raw checksum entries of `count` blocks from `offset` on, as input for [`contradicted`].
+    /// Blocks beyond the volume's end count as damaged.
     pub async fn entries(&self, offset: u64, count: usize) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
         let (first, mut entries) = (offset / BLOCK_BYTES, Vec::new());
@@ -101,8 +103,8 @@ impl Store {
         self.flush().await
     }
 
-    /// Accepts the unverified blocks in the range, which count as written from now on. A crash may make them
-    /// unverified again, unless [witnesses are recorded](Self::record_witnesses).
+    /// Accepts the current contents of the range's unverified blocks as valid. A crash may make them
+    /// unverified again, unless the header has a [witness record](Self::record_witnesses).
     pub async fn accept(&self, bytes: Range<u64>) -> io::Result<()> {
         let blocks = self.blocks(&(bytes.start..bytes.end.min(self.header().size_bytes)))?;
         for part in self.by_region(blocks) {

@@ -52,15 +52,16 @@ impl Store {
         self.sync().await
     }
 
-    /// Called after unverified blocks have been written or accepted. The caller still holds their lock.
+    /// Flushes after unverified blocks have been overwritten or accepted. The caller still holds the lock on these blocks.
     pub(super) async fn flush_settled(&self) -> io::Result<()> {
         let flushed = self.flush().await;
-        // Stop the store on failure, or a read could return a block that a witness can still replace after a
-        // crash.
+        // Stop the store on failure. Otherwise a read could return a block that, after a crash, is unverified
+        // again and gets replaced with another replica's version.
         flushed.map_err(|error| self.fail(format!("checksums cannot be stored: {error}")))
     }
 
-    /// Decides about the blocks of a dirty region whose recomputed entries differ from the stored ones.
+    /// Handles the blocks whose recomputed checksums differ from the stored ones during crash recovery. They
+    /// become unverified, or are accepted as written if the file has a witness record from an earlier crash.
     pub(super) async fn resolve_differences(
         &self,
         region: u64,

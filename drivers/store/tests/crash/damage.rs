@@ -69,7 +69,8 @@ fn one_bad_sector_of_metadata_loses_nothing_and_is_repaired() {
     let pages = [0, BLOCK, SMALL.header().entries_offset(0), SMALL.header().entries_offset(3)];
     let offsets = pages.into_iter().flat_map(|page| (page..page + BLOCK).step_by(SECTOR));
     for (offset, damage) in offsets.flat_map(|offset| damages.map(|damage| (offset, damage))) {
-        // Do not restart after damage to the header: the file's owner rebuilds that, and has its own tests.
+        // Do not reopen the store if the header is damaged. Rebuilding the header is then up to the store's
+        // caller, which has its own tests.
         for (image, restarts) in
             [(SMALL.image, false), (0, offset >= BLOCK), (SMALL.image, offset / BLOCK == 1)]
         {
@@ -123,7 +124,7 @@ fn a_crash_does_not_hide_damage_in_a_region_that_is_always_written_to() {
     let shape = Shape { size: 1024 * BLOCK, image: 0, region: 1024 * BLOCK, key: None };
     run(async {
         let (disk, store) = shape.create(1).await;
-        // The whole region is dirty at first, and is never quiet.
+        // Make the whole region dirty. Further writes keep it from ever becoming idle.
         store.write(0, filled(1, 64 * BLOCK)).await.unwrap();
         for tick in 0..90 {
             store.tick().await.unwrap();
@@ -243,7 +244,7 @@ fn digests_differ_only_where_contents_differ() {
             .zip(other.digests(1, 2 * BLOCK).await.unwrap());
         assert_eq!(parts.map(|(one, other)| one == other).collect::<Vec<_>>(), [true, true, false, true]);
 
-        // The other replica keeps a block that the damaged one should have, and invalidates an outdated one.
+        // Given the damaged block's checksum, `other` keeps its own block if that matches, and otherwise marks it as damaged.
         let checksum = one.checksum(24 * BLOCK).await.unwrap();
         other.expect(24 * BLOCK, checksum).await.unwrap();
         assert_eq!(other.read(24 * BLOCK, 1).await.unwrap()[0], 2);

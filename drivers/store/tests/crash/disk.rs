@@ -103,7 +103,8 @@ impl SimDisk {
         })
     }
 
-    /// The disk after a power cut now. It has kept some unsynced operations, and of some of those only a part of the sectors.
+    /// Returns a copy of the disk as a power cut would leave it: some unsynced operations are lost, and
+    /// others are applied fully or in part.
     pub fn after_power_cut(&self, seed: u64) -> Rc<Self> {
         let (random, mut contents) = (Random::new(seed), self.durable.borrow().clone());
         for operation in self.unsynced.borrow().chunk_by(|one, other| one.0 == other.0) {

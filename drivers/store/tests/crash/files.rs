@@ -27,7 +27,7 @@ async fn exercise(engine: Engine) {
         Store::open(disk(&file, &engine), Some(disk(&image, &engine)), ENCRYPTED.cipher()).await.unwrap()
     };
     let store = open().await;
-    // Issue more writes than the ring holds, across the boundary of two groups of regions.
+    // Issue more writes than the io_uring queue holds, across the boundary between two region groups of the file layout.
     let writes = (0..512).map(|at| store.write(511 * MIB + at * BLOCK, filled(1, BLOCK)));
     assert!(join_all(writes).await.iter().all(Result::is_ok));
     store.write(512, filled(2, 512)).await.unwrap();
@@ -79,7 +79,7 @@ fn the_journal_keeps_unflushed_writes_over_the_image_when_only_the_process_crash
     });
 }
 
-/// Only a new format may change these numbers.
+/// Pins the on-disk format. The expected values may change only with a new format version.
 #[test]
 fn the_format_is_that_of_version_1() {
     let header = Header::new(1 << 30, 0, None);

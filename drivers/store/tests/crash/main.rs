@@ -18,7 +18,7 @@ use self::disk::{SECTOR, SimDisk};
 
 const BLOCK: u64 = 4096;
 
-/// The shape of a small volume.
+/// The parameters of a small test volume.
 #[derive(Debug, Clone, Copy)]
 struct Shape {
     size: u64,

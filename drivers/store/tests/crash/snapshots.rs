@@ -199,7 +199,8 @@ fn snapshots_survive_a_power_cut_at_every_step_of_take_write_receive_and_remove(
 
 #[test]
 fn a_full_disk_discards_snapshots_durably_and_the_write_succeeds() {
-    // A save is: data, header read, sync, two writes, sync. The number fails one; `None` fails the store's write.
+    // Saving a chunk takes six disk operations: data write, header read, sync, two writes, sync. `Some(n)`
+    // makes operation `n` fail; `None` makes the write to the store itself fail.
     for failing in [Some(0), Some(2), Some(3), Some(4), Some(5), None] {
         run(async {
             let (server, replica) = Server::new(1).await;

@@ -19,11 +19,11 @@ const RECORD: WitnessRecord = [7; 12];
 /// The allowed fill bytes of each block's sectors: the last flushed version, and later ones.
 type Versions = Vec<Vec<u8>>;
 
-/// Resolves the store's unverified blocks against a witness, as a volume frontend does.
+/// Resolves the store's unverified blocks by comparing them with another replica, `witness`, as a volume's head does.
 async fn settle(store: &Store, witness: &Store) {
     let mut own = store.entries(0, BLOCKS as usize).await.unwrap();
     for offset in contradicted(0, &mut own, &witness.entries(0, BLOCKS as usize).await.unwrap()) {
-        // The witness's block may be damaged in a part that was clean.
+        // The read may fail, because the other replica's block may be damaged too, in a part that was clean at the crash.
         if let Ok(block) = witness.read(offset, BLOCK as usize).await {
             store.replace(offset, block).await.unwrap();
         }
@@ -45,7 +45,8 @@ async fn wrong_blocks(store: &Store, versions: &Versions) -> Vec<u64> {
     wrong
 }
 
-/// Checks a power cut on both replicas. Returns whether the source alone would have had wrong contents.
+/// Cuts the power on both replicas, and checks that the source is correct after `settle`. Returns whether it
+/// had wrong contents before that.
 async fn cut(shape: Shape, disks: &[Rc<SimDisk>; 2], versions: Versions, seed: u64) -> bool {
     let (disk, other) = (disks[0].after_power_cut(seed), disks[1].after_power_cut(!seed));
     let witness = Rc::new(shape.open(other).await.unwrap());
@@ -147,7 +148,8 @@ fn a_replacement_undoes_neither_a_write_nor_an_acceptance() {
     });
 }
 
-/// Returns the disk of a source whose first eight blocks are damaged and dirty at a power cut, and its witness.
+/// Returns the disk of a replica whose first eight blocks were damaged and dirty at a power cut, and a second
+/// replica that has them intact.
 async fn after_first_cut(shape: Shape) -> (Rc<SimDisk>, Store) {
     let ((disk, source), (_, witness)) = (shape.create(1).await, shape.create(2).await);
     for store in [&source, &witness] {
@@ -162,11 +164,12 @@ async fn contents(store: &Store, block: u64) -> Vec<u8> {
     store.read(block * BLOCK, BLOCK as usize).await.unwrap().to_vec()
 }
 
-/// The guest runs on the source alone, with a second power cut after every disk operation. Returns the number of cuts checked.
+/// Runs I/O on one replica while its peer is absent after a power cut, and simulates a second cut after every
+/// disk operation. Returns the number of cuts checked.
 async fn absence(shape: Shape) -> u64 {
     let (disk, witness) = after_first_cut(shape).await;
     let source = shape.open(disk.clone()).await.unwrap();
-    // Each block's expected contents once the witness has returned; `None` while it is being changed.
+    // Each block's expected contents once the absent replica has returned; `None` while the block is being changed.
     let expected = Rc::new(RefCell::new(vec![Some(vec![1; BLOCK as usize]); 12]));
     let read = async |block: u64| {
         expected.borrow_mut()[block as usize] = None;
@@ -183,7 +186,8 @@ async fn absence(shape: Shape) -> u64 {
         source.flush().await.unwrap();
         expected.borrow_mut()[block as usize] = Some(data);
     };
-    // The stored entries call the blocks unverified. Writing the same contents again changes only the entry.
+    // Persist the entries that mark the blocks as unverified. Rewriting a block with the same contents then
+    // changes only its entry.
     source.recover(usize::MAX).await.unwrap();
     source.clean().await.unwrap();
     read(0).await;
@@ -243,7 +247,7 @@ fn a_block_that_has_changed_under_a_record_never_becomes_unverified_again() {
         assert!(!store.has_unverified(0..BLOCK).await.unwrap());
         assert!(store.has_unverified(BLOCK..2 * BLOCK).await.unwrap());
 
-        // A request that arrives after the blocks were settled leaves no record.
+        // Once no block is unverified, `record_witnesses` stores nothing in the header.
         store.accept(0..BLOCKS * BLOCK).await.unwrap();
         store.record_witnesses(NO_WITNESSES).await.unwrap();
         store.record_witnesses(RECORD).await.unwrap();

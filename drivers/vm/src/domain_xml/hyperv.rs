@@ -9,8 +9,8 @@ use super::{Xml, leaf, node};
 /// The features that work on both Intel and AMD, and do not prevent live migration.
 const FEATURES: [&str; 8] = ["relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "tlbflush", "ipi"];
 
-/// Whether the guest gets Hyper-V enlightenments. A local-time clock marks a Windows guest. A guest that
-/// release 0.3 started must stay unchanged after a migration.
+/// Whether the guest gets Hyper-V enlightenments. They are for Windows guests, recognised by their local-time
+/// clock. A guest that release 0.3 started gets none, because a migration must not change its hardware.
 pub(super) fn is_wanted(order: &EnsureVm) -> bool {
     order.devices.hardware.clock == Clock::Local
         && matches!(order.devices.cpu, Some(GuestCpu::Pinned { is_emulated: false, .. }))

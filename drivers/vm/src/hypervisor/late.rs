@@ -35,7 +35,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(30);
 /// One attempt to open the hypervisor.
 pub(super) type Open = Box<dyn Fn() -> BoxFuture<'static, Result<Opened, String>> + Send + Sync>;
 
-/// What the server still holds from earlier runs.
+/// Whether the server still has VM files from an earlier run of `scpd`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Held {
     NoVms,
@@ -54,7 +54,7 @@ pub(super) struct Late {
 }
 
 impl Late {
-    /// `reason`: why the first attempt failed.
+    /// Starts polling for the hypervisor. `reason` is why the first attempt to open it failed.
     pub(super) fn begin(open: Open, held: Held, reason: String) -> (Arc<Self>, watch::Receiver<Compute>) {
         let (told, events) = mpsc::channel(EVENTS_MAX);
         let (compute, follow) = watch::channel(Compute::None { reason });

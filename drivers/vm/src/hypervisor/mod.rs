@@ -157,8 +157,8 @@ impl Absent {
 impl Driver for Absent {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
         match op {
-            // Do not confirm the removal: the caller believes that something is here, and only a hypervisor
-            // could tell.
+            // Refuse the removal instead of confirming it: without a hypervisor, we cannot check that the VM
+            // is gone.
             Op::RemoveVm { vm, .. } => Err(self.refusal(&format!("removing VM {vm}"))),
             Op::EnsureVm(order) => Err(self.refusal(&format!("starting VM {}", order.vm))),
             Op::Migrate(op) => Err(self.refusal(&format!("migrating VM {}", op.key().0))),

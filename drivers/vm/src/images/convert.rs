@@ -53,7 +53,7 @@ const ID_RANGES: u32 = 1024;
 const MEMORY_MIB: u64 = 1024;
 /// A conversion may take this long, and a second more for each MiB of its source.
 const TIME_BASE: Duration = Duration::from_secs(600);
-/// A converter that has used no processor time for this long hangs.
+/// A converter that has used no CPU time for this long counts as hung.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1 << 20;
 /// Maximum size of an output record. It exceeds a line of `qemu-img map`, and the whole output of
@@ -93,7 +93,8 @@ impl Converter {
         Some(percents.get(&image)?.upgrade()?.load(Ordering::Relaxed))
     }
 
-    /// Returns the qcow2 file's bytes, and the progress, which is reported for as long as the caller holds it.
+    /// Converts a disk. Returns the qcow2 file's bytes and a progress handle; progress is reported until the
+    /// caller drops that handle.
     pub(super) async fn convert(
         &self,
         image: ImageId,
@@ -147,7 +148,7 @@ async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()>
     ignore_missing(tokio::fs::remove_dir_all(dir).await)
 }
 
-/// Streams a file and closes it at its end, so that the image's base file can have its space.
+/// Streams the converted file, and closes it at the end. That frees its disk space for the image's base file.
 fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Stream<Item = io::Result<Bytes>> {
     stream::try_unfold((file, 0, percent), move |state| async move {
         let (mut file, done, percent) = state;
@@ -185,7 +186,8 @@ struct Info {
     backing_filename: Option<String>,
 }
 
-/// A line of `qemu-img map`. Compressed data has no offset, but a checksum.
+/// An extent in the output of `qemu-img map`. A compressed extent has no `offset` to check for truncation,
+/// but its own checksum covers that.
 #[derive(serde::Deserialize)]
 struct Extent {
     length: u64,

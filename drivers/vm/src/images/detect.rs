@@ -116,7 +116,7 @@ fn is_markup(head: &[u8]) -> bool {
     }
 }
 
-/// Whether the data starts with text. A disk starts with a program, or with nothing.
+/// Whether the data starts with text. A disk starts with boot code or zeros instead.
 pub fn is_text(head: &[u8]) -> bool {
     const WORDS_BYTES: usize = 64;
     let words = &head[..head.len().min(WORDS_BYTES)];
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// The farthest mark is an ISO 9660 volume descriptor in sector 16.
+    /// Enough bytes to include the signature at the highest offset, the ISO 9660 volume descriptor in sector 16.
     const HEAD_BYTES: usize = 34 << 10;
 
     #[test]

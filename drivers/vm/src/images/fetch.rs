@@ -72,8 +72,8 @@ impl Sources {
         Self { failures: Mutex::new(nodes.iter().map(|node| (*node, 0)).collect()) }
     }
 
-    /// The order in which to try the sources for the chunk at `turn`: fewest failures first. Among equals,
-    /// each chunk starts with a different source.
+    /// Returns the sources in the order in which to try them: fewest failures first. Ties are rotated by
+    /// `turn`, the chunk's position, which spreads the chunks over the sources.
     fn order(&self, turn: usize) -> Vec<NodeId> {
         let failures = lock(&self.failures);
         let count = failures.len().max(1);
@@ -181,8 +181,8 @@ impl Images {
                     if failure.get().is_some() {
                         return;
                     }
-                    // Use a blocking thread, because garbage collection holds the pins' lock while it deletes
-                    // files.
+                    // Pin the chunks on a blocking thread, because pinning takes a lock that garbage
+                    // collection holds while it deletes files.
                     let pins = pins.clone();
                     let _ = tokio::task::spawn_blocking(move || pins.add(wanted.digest)).await;
                     match self.fetch(doing, wanted, sources).await {

@@ -60,10 +60,10 @@ pub struct Images {
     source: Arc<dyn ChunkSource>,
     /// Fetches in progress.
     fetches: Mutex<BTreeMap<ImageId, Arc<fetch::Counters>>>,
-    /// See [`fetch::TRANSFERS_MAX`].
+    /// Limits concurrent chunk transfers to [`fetch::TRANSFERS_MAX`].
     transfers: tokio::sync::Semaphore,
     converter: Option<convert::Converter>,
-    /// Limits the sweeps that removals start to one thread.
+    /// Held while a removal has the shredder overwrite files, so that concurrent removals occupy only one thread.
     sweep: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -145,7 +145,7 @@ impl Images {
         self.store.bases()
     }
 
-    /// The shredder of removed files, which the caller must sweep periodically.
+    /// Returns the shredder, which overwrites removed files. The caller must run its sweep periodically.
     pub fn shredder(&self) -> Shredder {
         self.store.shredder.clone()
     }
@@ -185,7 +185,7 @@ impl Images {
         })
         .await?;
         let sweep = async { self.shredder().sweep_detached(self.sweep.clone().lock_owned().await).await };
-        // The periodic sweep retries and reports a failure.
+        // Ignore a failure or timeout here: the shredder's periodic sweep tries again, and reports errors.
         let _ = tokio::time::timeout(OVERWRITE_WAIT, sweep).await;
         Ok(vec![Fact::ImageGone { image }])
     }

@@ -217,7 +217,7 @@ fn extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(
     let mut at = begin;
     loop {
         if at + 8 > end {
-            // Without room for another extension the list ends, as for QEMU.
+            // If no further extension fits, the list ends here. QEMU does the same.
             return if at <= end {
                 Ok(())
             } else {

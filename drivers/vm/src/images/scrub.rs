@@ -83,7 +83,8 @@ impl Images {
         fs::metadata(self.dir().join(LAST_SCRUB)).ok()?.modified().ok()?.elapsed().ok()
     }
 
-    /// [`Self::verify_base`] before a new disk is based on the file. A file that has not arrived is left to the caller.
+    /// Runs [`Self::verify_base`] before a new disk uses the base file, unless the file is too large. A
+    /// missing file is not an error here; the caller handles that.
     pub async fn verify_before_use(&self, digest: Digest) -> Result<(), DriverError> {
         match fs::metadata(self.store.base_path(digest)) {
             Ok(file) if file.len() <= VERIFIED_BEFORE_USE_BYTES_MAX => self.verify_base(digest).await,

@@ -66,7 +66,7 @@ pub enum Kind {
 /// The files of one store.
 pub struct Store {
     dir: PathBuf,
-    /// Removes and replaces every file that has an image's data.
+    /// Overwrites discarded image data. Every file with such data is removed or replaced through it.
     pub shredder: Shredder,
     pins: Mutex<BTreeMap<Digest, usize>>,
     temporary: AtomicU64,
@@ -327,7 +327,7 @@ impl Store {
             let bytes =
                 self.read(*digest, CHUNK_BYTES)?.ok_or_else(|| damaged(format!("{digest} is missing")))?;
             if digest_of(&bytes) != *digest || bytes.len() as u64 != chunk_bytes(index, content.size_bytes) {
-                // Remove the chunk even if it is pinned: it does not match its name.
+                // Remove the chunk even if it is pinned, because its contents do not match its digest.
                 self.shredder.remove(&self.chunk_path(*digest))?;
                 return Err(damaged(format!("chunk {digest} was damaged on disk and has been removed")));
             }
@@ -389,7 +389,7 @@ impl Store {
             .is_ok_and(|metadata| metadata.len() == content.size_bytes)
     }
 
-    /// The chunks of an image, if its manifest is here; the manifest itself is the last.
+    /// Returns the digests of an image's chunks, if its manifest is stored here. The last digest is that of the manifest itself.
     pub fn chunks_of(&self, content: &ImageContent) -> io::Result<Vec<Digest>> {
         let manifest = self.read(content.manifest, manifest_bytes(content))?;
         let mut digests = manifest.as_deref().and_then(manifest_digests).unwrap_or_default();

@@ -123,7 +123,7 @@ fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal
     match detect::detect(head) {
         Detected::Iso if file_bytes == u64::MAX => Ok((ImageFormat::Iso, file_bytes)),
         Detected::Iso => foreign::check_iso(head, file_bytes).map(|()| (ImageFormat::Iso, file_bytes)),
-        // An upload in such a format was converted before it came here.
+        // This format is not expected here, because such an upload is converted to qcow2 first.
         Detected::Convertible(source) => Err(Refusal::header(format!("it is a {}", source.name()))),
         Detected::Qcow2 => Ok((ImageFormat::Qcow2, qcow2::parse(head, file_bytes)?.virtual_bytes)),
         Detected::Foreign(foreign) => Err(Refusal::new(
@@ -162,13 +162,13 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     let sectors = |entry: &[u8]| {
         let number =
             |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)));
-        // A GPT's protective entry may claim the largest possible disk. A file system's boot record has code
-        // here instead of a valid boot flag.
+        // Count only real partitions. Skip a GPT's protective entry (type 0xee), which may claim the largest possible
+        // disk. Also skip an entry with an invalid boot flag, which is probably code in a file system's boot record.
         let is_entry = matches!(entry[0], 0 | 0x80) && !matches!(entry[4], 0 | 0xee);
         if is_entry { number(8) + number(12) } else { 0 }
     };
     let gpt = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART"));
-    // The disk's last sector holds the backup of the table.
+    // The backup GPT header is in the disk's last sector, so its position gives the disk's size.
     let of_gpt = gpt
         .and_then(|header| header[32..].first_chunk())
         .map_or(0, |last| u64::from_le_bytes(*last).saturating_add(1));
@@ -188,7 +188,8 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
 struct Leftovers {
     store: Arc<Store>,
     chunks: Vec<Digest>,
-    /// The only long-lived reference to the pins. Dropping it releases the chunks.
+    /// The pins that protect the imported chunks from garbage collection. This is their only long-lived
+    /// reference, so dropping it releases the chunks.
     pins: Arc<Pins>,
 }
 
@@ -287,7 +288,8 @@ impl Images {
                 return Err(Refusal::too_large().into());
             }
             while !bytes.is_empty() {
-                // Absorb a chunk only when more data follows: the last chunk may end with a footer.
+                // Store a full chunk only once more data follows, because the last chunk may end with a VHD
+                // footer that must be cut off.
                 if buffer.len() as u64 == CHUNK_BYTES {
                     (intake, buffer) = absorb(intake, buffer, leftovers).await?;
                 }

@@ -83,7 +83,7 @@ fn state_of(state: sys::virDomainState, reason: i32) -> State {
     }
 }
 
-/// Whether this driver has paused the domain. A guest with ports starts paused, until it is connected.
+/// Whether this driver has paused the domain. A guest with network ports starts paused, until its taps are connected.
 fn is_held(state: sys::virDomainState, reason: i32) -> bool {
     state == sys::VIR_DOMAIN_PAUSED
         && [sys::VIR_DOMAIN_PAUSED_USER, sys::VIR_DOMAIN_PAUSED_MIGRATION].contains(&(reason as u32))
@@ -167,7 +167,7 @@ pub(super) fn fact_of(connect: &Connect, vm: VmId) -> Result<Option<Fact>, Error
     Ok(find(connect, vm)?.map(|found| fact(&domain_name(vm), &found)))
 }
 
-/// Every domain's fact, and the VMs that have a domain.
+/// Returns a fact for each of libvirt's domains.
 pub(super) fn facts(connect: &Connect) -> Result<Vec<Fact>, Error> {
     let mut facts = Vec::new();
     for domain in connect.list_all_domains(0)? {
@@ -183,7 +183,7 @@ fn expect(connect: &Connect, vm: VmId) -> Result<Domain, Error> {
     Domain::lookup_by_uuid(connect, vm.0)
 }
 
-/// Writes the record, into the running instance too.
+/// Writes our record into the domain's metadata, both in its definition and in the running instance.
 pub(super) fn write_record(connect: &Connect, record: &Record) -> Result<(), Error> {
     let domain = expect(connect, record.vm)?;
     let mut flags = sys::VIR_DOMAIN_AFFECT_CONFIG;
@@ -205,7 +205,7 @@ pub(super) fn define(connect: &Connect, xml: &str) -> Result<(), Error> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Start {
     Running,
-    /// The guest stays paused until it is connected.
+    /// The guest stays paused until its taps are connected to their networks.
     Paused,
 }
 

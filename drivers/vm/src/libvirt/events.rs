@@ -82,7 +82,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
     };
     if lifecycle < 0 {
         let error = Error::last_error();
-        // SAFETY: libvirt did not take it, so it is still ours.
+        // SAFETY: the registration failed, so libvirt did not take ownership of the pointer.
         #[allow(unsafe_code)]
         unsafe {
             free(domain_opaque);
@@ -97,7 +97,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
     };
     if registered < 0 {
         let error = Error::last_error();
-        // SAFETY: libvirt did not take it, so it is still ours.
+        // SAFETY: the registration failed, so libvirt did not take ownership of the pointer.
         #[allow(unsafe_code)]
         unsafe {
             free(close_opaque);

@@ -165,7 +165,8 @@ impl Files {
         self.run.join(format!("{vm}-{}.seed.img", epoch.0))
     }
 
-    /// Links the image in the CD drive, and removes the links to earlier ones. QEMU keeps reading a file that it has open.
+    /// Hard-links the CD drive's image into the instance's directory, and removes the links to earlier CDs.
+    /// That is safe even while QEMU has one open.
     fn link_cd(&self, order: &EnsureVm) -> io::Result<()> {
         let (dir, cd) = (self.dir(order.vm, order.epoch), self.cd(order));
         if let Some((digest, link)) = order.devices.cd.zip(cd.as_ref()) {

@@ -60,7 +60,7 @@ pub(super) fn thaw_abandoned(config: &HypervisorConfig) {
     }
 }
 
-/// Locks the marker. Fails if another process holds it, or has just removed it.
+/// Locks a VM's freeze marker file. Fails if another process holds the lock, or has just removed the file.
 fn lock(file: fs::File, marker: &Path) -> io::Result<fs::File> {
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     let is_same = fs::metadata(marker)?.ino() == file.metadata()?.ino();
@@ -156,7 +156,7 @@ fn print(line: &str) -> bool {
     writeln!(io::stdout(), "{line}").is_ok()
 }
 
-/// Returns false if the time ran out first.
+/// Waits until `scpd` requests the thaw by closing stdin. Returns false on timeout.
 fn wait_for_release() -> bool {
     let (release, released) = mpsc::channel();
     thread::spawn(move || release.send(io::stdin().read(&mut [0])));

@@ -93,7 +93,7 @@ impl Shared {
             return Ok(());
         }
         *slot = None;
-        // The idle connections are dead too, although they may not have noticed yet.
+        // If this connection to libvirtd is dead, so are the idle ones, even if they still look alive.
         lock(&self.idle).clear();
         let mut session = Session::open(&self.uri)?;
         session.registration = Some(events::register(&session.connect, &self.wakes)?);

@@ -126,7 +126,7 @@ impl Libvirt {
             while let Some(link) = link.upgrade().filter(|_| Directory::of(epoch).is_published()) {
                 let found = link.run("receiving a guest", move |connect| domain::find(connect, vm)).await;
                 if matches!(found, Ok(Some(found)) if found.is_held) {
-                    // A failed connection is retried when the guest is resumed.
+                    // Ignore errors: connecting the taps is retried when the guest is resumed.
                     return drop(connections.connect(vm).await);
                 }
                 tokio::time::sleep(START_POLL).await;

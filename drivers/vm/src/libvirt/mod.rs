@@ -82,7 +82,8 @@ pub struct Libvirt {
     server: Server,
     consoles: Consoles,
     senders: migrate::Senders,
-    /// Held in shared mode by freezes that are starting, and may have no marker file yet.
+    /// Held in shared mode while a guest's file system freeze is starting, because the marker file that shows
+    /// the freeze may not exist yet.
     freezing: tokio::sync::RwLock<()>,
     processor: tokio::sync::OnceCell<Processor>,
     facts: mpsc::Sender<Fact>,
@@ -172,7 +173,7 @@ impl Libvirt {
     }
 }
 
-/// Turns libvirt's hints into facts until the driver is dropped.
+/// Turns libvirt's events into facts until the driver is dropped.
 async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Sender<Fact>) {
     let doing = "following libvirt's events";
     while let Some(wake) = woken.recv().await {
@@ -187,7 +188,7 @@ async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Se
             Wake::Closed => look_again(&link, doing).await,
         };
         match told {
-            // The receiver may be gone or full, which is fine for a hint.
+            // Ignore a full or closed queue: the next observation reports these facts too.
             Ok(told) => told.into_iter().for_each(|fact| drop(facts.try_send(fact))),
             Err(error) => tracing::debug!(%error, "a hint of libvirt came to nothing"),
         }

@@ -25,7 +25,8 @@ use crate::{
     seed::mac_text,
 };
 
-/// How long the guest is paused for a resize. A head disconnects an idle guest within a tenth of this time.
+/// How long the guest is paused for a disk resize. The volume's head needs a tenth of this time to drop the
+/// idle connection, after which QEMU reconnects and gets the new size.
 const AT_REST: Duration = Duration::from_millis(100);
 /// Number of retries when growing a disk. QEMU needs several reads to notice that its connection has ended,
 /// and to reconnect.
@@ -102,7 +103,7 @@ fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
                 ("interface", Part { disk, mac: Some(mac), .. }) if !disk.target.is_empty() => {
                     found.cards.insert(mac, disk.target);
                 }
-                // The end of a part of a device.
+                // A nested XML element has ended, so keep collecting the same device's fields.
                 (_, before) => part = before,
             },
             _ => {}
@@ -123,7 +124,7 @@ impl Libvirt {
         let has = self.devices(doing, order).await?;
         let (hardware, cd) = (order.devices.hardware, self.files.cd(order));
         self.files.prepare_cd(doing, order).await?;
-        // A drive is added or removed at the next start.
+        // Only the CD can be changed in a running guest. The drive itself is added or removed at the next start.
         if has.has_cd_drive && has.cd != cd {
             let (vm, drive) = (order.vm, cd_device(cd.as_deref()));
             self.link.run(doing, move |connect| domain::change_cd(connect, vm, &drive)).await?;

@@ -23,9 +23,9 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     let kind = if is_emulated { "qemu" } else { "kvm" };
     let capabilities = connect.get_domain_capabilities(None, Some("x86_64"), Some("q35"), Some(kind), 0)?;
     let host = parse(&capabilities);
-    // libvirt resolves the alias to the newest version.
+    // libvirt resolves the machine type `q35` to its newest version.
     let machine = capabilities.split_once("<machine>").and_then(|(_, rest)| rest.split('<').next());
-    // libvirt lists only how the host differs from its closest model.
+    // libvirt lists only how the host's CPU differs from the closest named model, so expand that model to get all features.
     let closest = format!("<cpu><arch>x86_64</arch><model>{}</model></cpu>", host.model);
     let implied = connect.baseline_cpu(&[&closest], sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES);
     let implied = implied.map(|xml| parse(&xml).required).unwrap_or_default();

@@ -58,8 +58,8 @@ const PASSES_MAX: u64 = 30;
 /// How long libvirt has to resume the guest after the relay was cut.
 const CUT_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(2);
-/// Timeout for sending the guest's tracked connections. The guest is paused meanwhile, and would lose only
-/// idle connections.
+/// Timeout for sending the guest's conntrack entries to the destination. It is short because the guest is
+/// paused meanwhile, and without the entries it loses only idle connections.
 const CONNECTIONS_WITHIN: Duration = Duration::from_millis(300);
 
 pub(super) struct Sender {
@@ -71,8 +71,8 @@ pub(super) struct Sender {
     pub(super) connections: Arc<dyn Connections>,
 }
 
-/// A connection that is closed when its last user drops it. Closing blocks and needs the relay, so no task
-/// may own one.
+/// A libvirt connection that is closed on drop. No async task may own one, because closing blocks and needs
+/// the relay's task to keep running.
 struct Connection(Connect);
 
 impl Drop for Connection {

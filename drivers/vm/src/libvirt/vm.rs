@@ -107,8 +107,8 @@ impl Libvirt {
         self.told(&doing, order.vm).await
     }
 
-    /// Pauses the guest. The record keeps its definition, because a paused guest cannot release a device, so
-    /// its devices change when it is resumed.
+    /// Pauses the guest. A paused guest cannot release a device, so device changes wait until it is resumed,
+    /// and its record keeps the old definition digest until then.
     async fn pause(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
         let vm = order.vm;
         let Some((record, state)) = self.find_own(doing, vm).await? else { return Ok(()) };
@@ -224,8 +224,8 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::define(connect, &xml)).await
     }
 
-    /// Starts the defined domain. A guest with ports stays paused until they are connected, or its address
-    /// request would go unanswered.
+    /// Starts the defined domain. A guest with network ports stays paused until they are connected, or its
+    /// DHCP request would go unanswered.
     async fn run(&self, doing: &str, record: Record) -> Result<(), DriverError> {
         let (vm, connections) = (record.vm, &self.config.connections);
         let running = Record { power: Power::Running, started_at: Some((self.config.clock)()), ..record };
@@ -286,7 +286,7 @@ impl Libvirt {
         let power = if state.is_active() { Power::Rebooting } else { record.power };
         let noted = Record { generation, reboots, power, ..record };
         self.write(&doing, noted).await?;
-        // A guest that is off starts over when it is next started, which is all a reboot asks for.
+        // A guest that is off needs no reboot, because its next start is a fresh boot anyway.
         if !state.is_active() {
             return self.told(&doing, vm).await;
         }

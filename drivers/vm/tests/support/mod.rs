@@ -6,12 +6,13 @@ use std::{
     time::Duration,
 };
 
-/// Tells the inner run of the test binary which test it is, and that it is inside.
+/// Environment variable that names the test when the test binary re-executes itself inside the isolated server.
 const INSIDE: &str = "SCP_TEST_SERVER";
 /// Timeout of every wait, longer than the slowest server takes to start its daemons.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs `body` in a server of its own. Outside, it only waits for the inner run and fails with it.
+/// Runs `body` in an isolated server, by re-executing the test binary there. The outer process only waits for
+/// that child, and fails if the child fails.
 pub fn in_server(test: &str, body: impl FnOnce()) {
     match std::env::var(INSIDE) {
         Ok(inside) => {

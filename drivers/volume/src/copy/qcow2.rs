@@ -34,7 +34,8 @@ impl Copies {
     pub(super) fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
         let taken = place.join(TAKEN);
         if let Some(file) = order.file {
-            // The file is missing if it was taken before, or if the VM never started.
+            // Take over the VM's overlay file. It is missing if an earlier attempt has already moved it, or
+            // if the VM never started.
             let overlay = overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch);
             ignore_missing(fs::rename(overlay, &taken))?;
             sync_dir(place)?;
@@ -44,7 +45,7 @@ impl Copies {
         let mut command = Command::new("qemu-img");
         command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
         if let Some((format, _)) = &order.base {
-            // Do not open the base (`-u`): from another disk it has another path.
+            // Do not open the base image (`-u`), because its path differs when the replica's file is on another disk.
             command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
         }
         command.arg(&half);
@@ -68,7 +69,7 @@ impl Copies {
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
         daemon.start_holding(&command, tripwire)?;
-        // The monitor listens before the NBD socket does.
+        // Wait for the NBD socket too, because it starts listening later than the QMP monitor.
         tokio::time::timeout(UP_WITHIN, daemon.until_listening(LOOK_EVERY, &socket))
             .await
             .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?

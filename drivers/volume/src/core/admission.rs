@@ -15,34 +15,38 @@ use super::{
     witness::Requirement,
 };
 
-/// How many ticks a new head waits for a replica whose server is up to prove what data it holds.
+/// How many ticks a new head waits for a replica to connect and report what data it holds, if the replica's server is up.
 const AWAITED_TICKS: u32 = 10;
 
 /// What the head knows of one replica's contents.
 #[derive(Debug)]
 pub(super) struct Evidence {
-    /// The newest mark that the replica is known to have stored.
+    /// The newest mark (numbered flush) that the replica is known to have stored.
     pub(super) mark: Mark,
-    /// The replica's proof of its contents, while it is connected but not yet admitted.
+    /// The replica's report of what data it holds, while it is connected but not yet admitted to serve requests.
     pub(super) offer: Option<Proof>,
     pub(super) stores_marks: bool,
     pub(super) is_away: bool,
     pub(super) is_superseded: bool,
     pub(super) is_refused: bool,
-    /// The replica may lack more than the writes that it missed under this head.
+    /// Whether a resync must first compare the replica with its source, because it may lack more than the
+    /// writes that it missed under this head.
     pub(super) needs_comparison: bool,
-    /// Whether the replica, even while stale, may decide about another replica's unverified blocks.
+    /// Whether this replica, even while stale, may be used to correct the blocks that a crash has left
+    /// unverified on another replica.
     pub(super) is_witness: bool,
-    /// The proof with which the replica was last admitted.
+    /// What the replica reported about its data when it was last admitted to serve requests.
     pub(super) admitted: Option<Proof>,
-    /// The witnesses for its own unverified blocks, as its file records them.
+    /// The peers that may correct this replica's unverified blocks, as recorded in its file, each with the
+    /// condition that it must meet.
     pub(super) recorded_witnesses: BTreeMap<NodeId, Requirement>,
 }
 
 impl Evidence {
     pub(super) fn new(required: Mark) -> Self {
         Self {
-            // Heads of release 0.2 write to new files without marking them.
+            // Heads of release 0.2 write to new files without storing marks (numbered flushes), so such a
+            // file can still have the empty mark.
             mark: if Mark::EMPTY.covers(required) { Mark::EMPTY } else { required },
             offer: None,
             stores_marks: false,
@@ -60,9 +64,9 @@ impl Evidence {
 /// The head's state for issuing marks, the numbered flushes by which replicas prove what they hold.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
-    /// The newest mark that was issued.
+    /// The newest mark (numbered flush) that this head has issued.
     pub(super) last: Mark,
-    /// Whether a write was acknowledged, or a replica admitted, since the last mark.
+    /// Whether a new mark (numbered flush) is due, because a write was acknowledged or a replica admitted since the last one.
     pub(super) is_due: bool,
     /// What the replicated state knew about the replicas' contents when it granted this head.
     pub(super) opened_as: Option<Contents>,
@@ -76,8 +80,8 @@ impl Marking {
         self.last
     }
 
-    /// Continues the marks of an earlier process of this head. A server that was restored can start a head
-    /// twice.
+    /// Continues the flush numbering from `found`, if an earlier process with this head's epoch issued that
+    /// mark. This can happen because a server restored from a backup may start the same head twice.
     pub(super) fn continue_from(&mut self, found: Mark) {
         if found.epoch == self.last.epoch && found > self.last && found.epoch > Epoch(0) {
             (self.last, self.opened_as) = (found, Some(Contents::MayDiffer));
@@ -86,7 +90,7 @@ impl Marking {
 }
 
 impl Core {
-    /// Handles a replica that has connected and presented the proof of its contents.
+    /// Handles a replica that has connected. `proof` is its report of what data it holds.
     pub fn offered(&mut self, node: NodeId, proof: Proof) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         replica.evidence.offer = Some(proof);
@@ -94,8 +98,8 @@ impl Core {
         self.admit();
     }
 
-    /// Admits the replicas that may be used. The others count as lost, so that the replicated state marks
-    /// them stale.
+    /// Starts using the connected replicas whose data is acceptable. Replicas that are not admitted count as
+    /// lost, so that the replicated state marks them stale.
     pub(super) fn admit(&mut self) {
         self.reconsider();
         let opening = self.marking.opened_as.filter(|_| !self.marking.has_selected);
@@ -121,7 +125,8 @@ impl Core {
             } else if selection.superseded.contains(node) {
                 (evidence.is_superseded, evidence.needs_comparison) = (true, true);
             } else if let Some(proof) = admitted.filter(|_| opening.is_some()) {
-                // The last head closed gracefully, so the absent replica must prove the same mark.
+                // The previous head closed gracefully, leaving its replicas equal. So when this absent
+                // replica returns, it must have the same mark (numbered flush) as the admitted one.
                 (evidence.mark, evidence.needs_comparison) = (proof.mark, false);
             }
             evidence.is_refused =
@@ -138,8 +143,8 @@ impl Core {
         }
     }
 
-    /// Repeats the selection of replicas if the selected ones fail before the replicated state has marked the
-    /// superseded ones stale.
+    /// Selects the replicas to use again if all selected ones have failed. The replicas that were passed over
+    /// remain candidates until the replicated state marks them stale.
     fn reconsider(&mut self) {
         let has_failed = |replica: &Replica| {
             let evidence = &replica.evidence;
@@ -175,8 +180,8 @@ impl Core {
     pub fn tick(&mut self) {
         self.marking.ticks = self.marking.ticks.saturating_add(1);
         self.admit();
-        // Disconnect refused replicas so that they present their proofs again, because an administrator may
-        // have accepted them since.
+        // Disconnect refused replicas, so that they reconnect and are checked again: an administrator may
+        // have run `volume accept` since.
         for (node, Replica { evidence, .. }) in &mut self.replicas {
             if evidence.is_refused && evidence.offer.take().is_some() {
                 self.actions.push(Action::Disconnect { node: *node });
@@ -187,18 +192,20 @@ impl Core {
         }
     }
 
-    /// Issues the last flush, which is answered like a guest's. No write may be in flight or follow.
+    /// Issues the head's final flush, and returns its request id. It is answered like a guest's flush. No
+    /// write may be in flight or follow.
     pub fn close(&mut self) -> Ticket {
         self.marking.last = Mark::closing(self.marking.last.epoch);
         self.ask(Command::Flush, Origin::Closing)
     }
 
-    /// The mark that a replica must store after this flush and before it answers.
+    /// Returns the mark (flush number) of this flush request, if it has one. A replica must store it after
+    /// flushing and before replying.
     pub fn mark_of(&self, ticket: Ticket) -> Option<Mark> {
         self.requests.get(&ticket)?.mark
     }
 
-    /// The lowest mark stored by the replicas that are in sync or about to be.
+    /// The lowest mark (numbered flush) stored by the replicas that are in sync or about to be.
     pub(super) fn lowest_mark(&self) -> Mark {
         let needed = self.replicas.values().filter(|replica| self.is_ready && Self::is_needed(replica));
         needed.map(|replica| replica.evidence.mark).min().unwrap_or(Mark::EMPTY)

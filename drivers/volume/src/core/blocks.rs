@@ -2,7 +2,7 @@
 
 use super::Range;
 
-/// The size of qcow2's clusters. Less cannot be copied without reading the rest anyway.
+/// Granularity of the bitmap, equal to qcow2's cluster size. Copying part of a cluster would require reading all of it anyway.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 const WORD_BITS: u64 = u64::BITS as u64;
 

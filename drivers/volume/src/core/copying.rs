@@ -20,7 +20,7 @@ pub(super) struct Copy {
     pub(super) target: NodeId,
     /// The replica that is reading the data; `None` while the target is writing.
     pub(super) source: Option<NodeId>,
-    /// The target, and the sources on which the range is damaged.
+    /// Replicas that must not be the source: the target itself, and those on which the range is damaged.
     pub(super) excluded: Vec<NodeId>,
     /// Whether only the checksum is copied, because no source has the block intact.
     pub(super) is_checksum_only: bool,
@@ -29,7 +29,7 @@ pub(super) struct Copy {
 impl Core {
     /// Requests a comparison for each replica whose missing blocks are unknown.
     pub(super) fn compare_all(&mut self) {
-        // Until the head is ready, a source may still lose data.
+        // Compare only once the head is ready. Before its opening flush, the source replica could still lose unflushed data.
         let Some(with) = self.source().filter(|_| self.is_ready) else { return };
         for (node, replica) in &mut self.replicas {
             if let Role::Copying { comparison, .. } = &mut replica.role
@@ -49,7 +49,8 @@ impl Core {
         match differing {
             Some(differing) => {
                 missing.extend(&differing);
-                // The comparison is due again if the replica has lost data since it started.
+                // Use the result only if the comparison is still current. If the replica has lost data
+                // meanwhile, it must be compared again.
                 if *comparison == Comparison::UnderWay {
                     *comparison = Comparison::Done;
                 }
@@ -135,7 +136,7 @@ impl Core {
         }
         if let Some(replica) = self.replicas.get_mut(&target) {
             replica.unflushed.insert(range);
-            // A repair is flushed with the next mark.
+            // A copy to an in-sync replica is a block repair. Schedule a mark (numbered flush) to make it durable.
             self.marking.is_due |= replica.role == Role::InSync;
         }
         self.end_copy(ticket);
@@ -146,7 +147,7 @@ impl Core {
         let copy = self.copies.get(&ticket).expect("the copy was found before").clone();
         self.still_missing(copy.target, copy.range);
         self.end_copy(ticket);
-        // The only source is not demoted. The block is retried instead.
+        // Disconnect the replica that failed, unless it is the only readable source. In that case, just retry the copy later.
         if node == copy.target || self.replicas.values().filter(|replica| replica.is_readable()).count() > 1 {
             self.actions.push(Action::Disconnect { node });
             self.lost(node);

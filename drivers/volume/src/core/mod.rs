@@ -90,7 +90,7 @@ impl Range {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     Read(Range),
-    /// A write. The core's caller holds its data, under the request's ticket.
+    /// A write. The core's caller stores its data, keyed by the request's id ([`Ticket`]).
     Write(Range),
     /// Zeroes the range, and frees its space if possible.
     Zero(Range),
@@ -128,30 +128,31 @@ pub type Errno = u32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Send the command to the replica. A write takes its data, or part of it, from the buffer stored under
-    /// the ticket `of`.
+    /// Send the command to the replica, with the request id `ticket`. A write takes its data from all or part
+    /// of the buffer of request `of`.
     Send { node: NodeId, ticket: Ticket, of: Ticket, command: Command },
-    /// Reply to the guest. The reply to a read has the bytes kept under the ticket.
+    /// Reply to the guest's request `ticket`. The reply to a read carries that request's buffer.
     Answer { ticket: Ticket, result: Result<(), Errno> },
-    /// The bytes under the ticket are not needed any more.
+    /// Free the data buffer of request `ticket`.
     Forget { ticket: Ticket },
     /// Make the replica flush what an earlier head left, then find the blocks in which it may differ from the
     /// replica `with`, and pass them to [`Core::compared`].
     Compare { node: NodeId, with: NodeId },
     /// The replica gave an error: reconnect.
     Disconnect { node: NodeId },
-    /// Read the checksum that a damaged block should have, and keep it under the ticket.
+    /// Read the checksum that a damaged block should have, and store it in the buffer of request `ticket`.
     ReadChecksum { node: NodeId, ticket: Ticket, offset: u64 },
-    /// Send that checksum to the replica. Unless its block has that checksum, the replica records it as damaged.
+    /// Send the checksum from `ReadChecksum` to the replica. If its block does not match, the replica records
+    /// the block as damaged.
     ExpectChecksum { node: NodeId, ticket: Ticket, offset: u64 },
 }
 
-/// The replicas of the volume, according to the city's state.
+/// The head's configuration from the replicated state: the volume's replicas, and which of them are in sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
     /// The head's own epoch.
     pub epoch: Epoch,
-    /// The mark that in-sync replicas must prove.
+    /// The mark (numbered flush) that an in-sync replica must have reached in order to be used.
     pub required: Mark,
     /// What was known about the replicas' contents when the head was granted.
     pub opened_as: Contents,
@@ -167,7 +168,8 @@ impl From<&EnsureHead> for Order {
         Self {
             epoch: order.epoch,
             required: order.required,
-            // If the replicated state has selected the replicas, it has kept only those with equal contents.
+            // `None` means that the replicated state has already selected the replicas, and kept only those
+            // with equal contents in sync.
             opened_as: order.opened_as.unwrap_or(Contents::Equal),
             revision: order.revision,
             replicas: copied.collect(),
@@ -180,7 +182,7 @@ pub struct Copied {
     /// The epoch of the replica's placement. A different epoch means a different replica.
     pub epoch: Epoch,
     pub is_in_sync: bool,
-    /// The head does not wait for this replica's proof.
+    /// Whether the replica is considered unavailable, so that the head does not wait for it to connect.
     pub is_away: bool,
 }
 
@@ -206,7 +208,7 @@ pub struct Core {
     /// Flushes in progress.
     flushes: BTreeSet<Ticket>,
     copies: BTreeMap<Ticket, Copy>,
-    /// Parts of writes that are replayed to a replica, each with the ticket of its write.
+    /// Partial writes that are being resent to a reconnected replica, each with the request id of the original write.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
     marking: Marking,
     requirement: witness::Requirement,
@@ -251,7 +253,7 @@ impl Core {
         HeadSync {
             revision: self.revision,
             is_ready: self.is_ready,
-            // Only the code that serves the guest knows the size.
+            // The caller fills this in, because only the code that serves the guest knows the size.
             size_mib: 0,
             lost: of(|replica| {
                 let counts = replica.role == Role::InSync || replica.is_in_sync_by_order;
@@ -334,8 +336,8 @@ impl Core {
         (replica.is_connected, replica.was_connected) = (true, true);
         match replica.role {
             Role::InSync | Role::Sealing => self.replay(node),
-            // Demote the replica, because it will not get the requests that are already in flight to the
-            // others.
+            // Treat the replica as lacking all unflushed writes, because it will not get those that are
+            // already in flight to the other replicas.
             Role::Copying { .. } => self.demote(node),
         }
         self.open();
@@ -356,7 +358,7 @@ impl Core {
         (replica.todo, replica.sent, replica.again) = (VecDeque::new(), Vec::new(), Vec::new());
         match &replica.role {
             Role::InSync => {}
-            // The replica has not been reported as in sync yet.
+            // The replica has not been reported as in sync yet, so the head can demote it without waiting for the city.
             Role::Sealing | Role::Copying { .. } => self.demote(node),
         }
         self.drop_copies(node);

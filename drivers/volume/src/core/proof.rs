@@ -9,32 +9,34 @@ use scp_model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A replica's proof of what data it holds, presented when a head connects.
+/// A replica's report of what data it holds, sent when a head connects: its last mark (numbered flush), and
+/// how far its files can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     pub mark: Mark,
     pub trust: Trust,
 }
 
-/// What may have happened to a replica's files since it stored its mark.
+/// What may have happened to a replica's files since it stored its last mark (numbered flush).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trust {
     /// The storage daemon has run without interruption, so nothing has happened to the files.
     Running,
-    /// The daemon was restarted and found no sign of a change. A block-level restore leaves none.
+    /// The daemon was restarted, and found no sign that the files were changed. A block-level restore would
+    /// go unnoticed, however.
     Restarted,
     /// The files were copied or modified, as by a restore.
     Modified,
     /// An administrator accepts the replica, whatever it lacks.
     Accepted,
-    /// The replica's server runs release 0.2, which stores no marks.
+    /// The replica's server runs release 0.2, which does not record marks (numbered flushes).
     Unknown,
 }
 
 impl Proof {
     pub const UNKNOWN: Self = Self { mark: Mark::UNMARKED, trust: Trust::Unknown };
 
-    /// Whether the replica holds all data up to the mark `expected`, without needing a peer to confirm it.
+    /// Whether the replica holds all data up to the numbered flush `expected`, without needing a peer to confirm it.
     pub(super) fn is_valid(self, expected: Mark) -> bool {
         match self.trust {
             Trust::Running | Trust::Restarted => {
@@ -54,7 +56,7 @@ impl Proof {
 /// A replica in sync, as [`select`] sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate {
-    /// The newest mark that the replica is known to have stored.
+    /// The newest mark (numbered flush) that the replica is known to have stored.
     pub expected: Mark,
     pub presence: Presence,
 }
@@ -136,7 +138,8 @@ mod tests {
         Offered(Proof { mark: Mark { epoch: Epoch(1), flush }, trust })
     }
 
-    /// Both replicas are known to have stored mark 5.
+    /// Returns what `select` decides for the local replica and its peer, both of which are expected to have
+    /// reached flush number 5.
     fn outcome(opening: Option<Contents>, own: Presence, peer: Presence) -> [&'static str; 2] {
         let candidate = |presence| Candidate { expected: Mark { epoch: Epoch(1), flush: 5 }, presence };
         let selection = select(&[(OWN, candidate(own)), (PEER, candidate(peer))].into(), OWN, opening);

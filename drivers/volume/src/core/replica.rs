@@ -6,8 +6,8 @@ use scp_model::{Epoch, NodeId, volume::Mark};
 
 use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, admission::Evidence, requests::Request};
 
-/// Maximum number of writes in progress to one replica. QEMU has 16 at once, and the rest are replayed
-/// writes.
+/// Maximum number of writes in flight to one replica. QEMU issues at most 16 concurrently; the remainder is
+/// for writes that are resent after a reconnection.
 const SENT_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -23,9 +23,9 @@ pub(super) struct Replica {
     pub(super) unflushed: Blocks,
     /// Writes that remain to be sent to the replica, in order.
     pub(super) todo: VecDeque<Ticket>,
-    /// The unflushed and in-progress writes that the replica is sent again because it was lost.
+    /// The unflushed and in-flight writes that must be resent to the replica, because its connection was lost.
     pub(super) owed: BTreeSet<Ticket>,
-    /// Writes being replayed. The replica has them once no replay is outstanding.
+    /// The writes that are being resent to the replica. They count as received only once all of them have completed.
     pub(super) again: Vec<Ticket>,
     /// Requests that were sent to the replica and have no reply yet.
     pub(super) sent: Vec<Ticket>,
@@ -116,9 +116,9 @@ impl Core {
         replica.role = Role::Copying { missing: lacks, comparison: known };
     }
 
-    /// Resends the writes that a returning replica may have lost, followed by a flush. Bytes that were
-    /// written several times are sent in their newest version, so that the replica never goes back in time if
-    /// the head ends meanwhile.
+    /// Resends the writes that a reconnected replica may have lost, followed by a flush. Bytes that were
+    /// written several times are sent only in their newest version, so that an interrupted replay cannot
+    /// leave older data in place of newer data.
     pub(super) fn replay(&mut self, node: NodeId) {
         if scp_mutant::on("replay-missing") {
             return;
@@ -171,7 +171,8 @@ impl Core {
                 Some((of, command)) => Some((*of, *command)),
                 None => Some((*ticket, self.requests.get(ticket)?.command)),
             };
-            // The write was flushed and dropped meanwhile. Only a replica that is being resynced may lack it.
+            // Skip a write that was flushed and forgotten while it was queued. Only a replica that is being
+            // resynced can still lack it.
             let Some((of, command)) = known(&ticket).filter(|(of, _)| self.requests.contains_key(of)) else {
                 replica.todo.pop_front();
                 replica.owed.remove(&ticket);

@@ -8,20 +8,21 @@ use super::{
     replica::{Replica, Role},
 };
 
-/// Maximum amount of unflushed data. A guest on a slow network writes this much in half a second.
+/// Maximum size of the unflushed writes that the head retains. Even over a slow network, a guest writes this
+/// much in half a second.
 const UNFLUSHED_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) command: Command,
     pub(super) origin: Origin,
-    /// The mark of a flush that the guest did not request.
+    /// The flush number for the replicas to store. Set only for flushes that the head itself issues.
     pub(super) mark: Option<Mark>,
     pub(super) is_begun: bool,
     pub(super) is_answered: bool,
     /// When a write was acknowledged, or a flush started.
     moment: u64,
-    /// Replicas that got the request for the first time and have not responded.
+    /// The replicas whose reply is outstanding, not counting those to which the request is being resent.
     open: Vec<NodeId>,
     pub(super) done_by: Vec<NodeId>,
     /// Whether every in-sync replica has flushed the request, so that it may be dropped.
@@ -35,8 +36,8 @@ pub(super) struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Guest,
-    /// A flush that the head issues itself: at opening, for a new mark, or because too much data is
-    /// unflushed.
+    /// A flush that the head issues itself: when it opens the volume, to make the replicas store a new flush
+    /// number (mark), or because too much data is unflushed.
     Own,
     /// The head's last flush.
     Closing,
@@ -87,8 +88,8 @@ impl Core {
         self.ask(command, Origin::Guest)
     }
 
-    /// Reads a block, and zeroes it if it is damaged on every replica. No write comes between the two. It fails instead while a
-    /// replica is stale, which may have the block intact.
+    /// Reads a block, and zeroes it if it is damaged on every replica, with no other write in between. If a replica is
+    /// stale, the request fails instead of zeroing, because that replica may have the block intact.
     pub fn read_or_zero(&mut self, offset: u64) -> Ticket {
         let ticket = self.guest(Command::Read(super::repair::block_at(offset)));
         self.requests.get_mut(&ticket).expect("no replica has answered yet").zeroes_damage = true;
@@ -308,8 +309,9 @@ impl Core {
                     match origin {
                         Origin::Guest | Origin::Own | Origin::Closing => {
                             self.is_ready = true;
-                            // A guest's flush stores no mark, so a replica that is restored to a moment
-                            // before it still has a valid proof, and needs the writes again.
+                            // Keep the retained writes after a guest's flush. Such a flush stores no flush
+                            // number (mark) on the replicas, so a replica restored to a point just before it
+                            // would still be admitted, and would need these writes again.
                             if origin != Origin::Guest {
                                 self.flushed(began);
                             }
@@ -357,8 +359,8 @@ impl Core {
         self.actions.push(Action::Forget { ticket });
     }
 
-    /// Handles a replica's error. If another replica can execute the request, this one has failed; otherwise
-    /// the guest gets the error.
+    /// Handles a replica's error. If another replica can execute the request, the failing replica is
+    /// disconnected; otherwise the guest gets the error.
     pub(super) fn failed(&mut self, node: NodeId, ticket: Ticket, errno: Errno) {
         // This is part of a replayed write. It is retried when the replica reconnects.
         let Some(request) = self.requests.get(&ticket) else {

@@ -23,25 +23,27 @@ use super::{
 
 /// `EUCLEAN` of `errno.h`: a read, or a write to a part of a block, has met an unverified block.
 pub const UNVERIFIED: Errno = 117;
-/// Flags for a witness. A witness record has four numbers for each witness: its node, the epoch and flush
-/// number of the mark that it must prove, and one of these flags. Unused places are zero.
+/// Flags that say whether a witness (a replica that can correct another's unverified blocks) stays valid if
+/// it restarts. A witness record has four numbers per witness: its node, the epoch and number of the flush
+/// that it must have reached, and one of these flags. Unused entries are zero.
 const MAY_RESTART: u64 = 1;
 const MUST_KEEP_RUNNING: u64 = 2;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Witnesses {
-    /// The connected witnesses, those in sync first.
+    /// The connected witnesses (replicas that can correct the unverified blocks), with the in-sync ones first.
     pub connected: Vec<NodeId>,
     /// Whether `connected` lists every witness, so that no other can be consulted later.
     pub are_all: bool,
 }
 
-/// What a stale replica must prove to be a witness.
+/// The condition under which a stale replica may be a witness, that is, may correct another replica's unverified blocks.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Requirement {
-    /// If `None`, no stale replica is a witness.
+    /// The numbered flush that the stale replica must have reached. If `None`, no stale replica qualifies.
     mark: Option<Mark>,
-    /// The guest may have survived the previous head. It then relies on unflushed writes too, which a restart can lose.
+    /// Whether the guest may have outlived the previous head. Such a guest also relies on its unflushed
+    /// writes, which a replica can lose when it restarts.
     has_surviving_guest: bool,
 }
 
@@ -54,13 +56,13 @@ impl Requirement {
 }
 
 impl Core {
-    /// Notes that the guest may have survived an earlier head on this node since it booted. Call it before
-    /// the first configuration.
+    /// Records that the guest may have kept running since an earlier head on this node served it. Call it
+    /// before the first configuration.
     pub fn expect_surviving_guest(&mut self) {
         self.requirement.has_surviving_guest = true;
     }
 
-    /// The witnesses for a replica's unverified blocks.
+    /// Returns the witnesses of `node`: the replicas that can correct the blocks that a crash has left unverified there.
     pub fn witnesses(&self, node: NodeId) -> Witnesses {
         let is_in_sync = self.replicas.get(&node).is_some_and(|replica| replica.role == Role::InSync);
         let is_witness = |other: NodeId, it: &Replica| {
@@ -80,7 +82,8 @@ impl Core {
         self.replicas.iter().all(|(other, replica)| Self::is_needed(replica) == (*other == node))
     }
 
-    /// Whether `witness` is recorded for the replica. One that has not connected yet is awaited.
+    /// Whether the witness record of `node` lets the replica `witness` correct its unverified blocks. A
+    /// recorded replica that has not connected yet counts, so that the head waits for it.
     fn is_recorded_witness(&self, node: NodeId, witness: NodeId) -> bool {
         let recorded = self.replicas.get(&node).and_then(|it| it.evidence.recorded_witnesses.get(&witness));
         let proof = self.replicas.get(&witness).and_then(|it| it.evidence.admitted);
@@ -99,8 +102,8 @@ impl Core {
                 .all(|(other, it)| *other == node || !Self::is_needed(it) || is_leaving(it))
     }
 
-    /// The record that a replica must store if it continues alone, so that later heads know the witnesses
-    /// that this head has found.
+    /// Returns the record that a replica must store if it becomes the only one in sync. It tells later heads
+    /// which stale replicas (witnesses) can correct its unverified blocks.
     pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
         let mark = self.requirement.mark.filter(|_| self.continues_alone(node))?;
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
@@ -113,8 +116,8 @@ impl Core {
         (record != NO_WITNESSES).then_some(record)
     }
 
-    /// Requires replicas to be compared, because a witness record is about to be stored. The record must be
-    /// gone before another replica is in sync, and a comparison removes it.
+    /// Forces the other replicas' resyncs to start with a comparison. Call it before a replica stores a witness record:
+    /// that record must be removed before another replica is in sync, and the comparison step removes it.
     pub fn require_comparisons(&mut self) {
         for replica in self.replicas.values_mut() {
             if let Role::Copying { comparison, .. } = &mut replica.role {
@@ -125,7 +128,8 @@ impl Core {
         }
     }
 
-    /// Records the witness record with which a replica has connected. Call it before [`Core::offered`].
+    /// Loads the record in which a connecting replica names its witnesses, the peers that can correct its
+    /// unverified blocks. Call it before [`Core::offered`].
     pub fn recall_witnesses(&mut self, node: NodeId, record: WitnessRecord) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let decode = |[witness, epoch, flush, condition]: [u64; 4]| {
@@ -142,7 +146,8 @@ impl Core {
         self.is_ready && self.replicas.get(&node).is_some_and(Replica::is_readable)
     }
 
-    /// Updates the requirement for witnesses when a replica is about to be admitted with this proof.
+    /// Updates the condition under which stale replicas may correct unverified blocks. Called just before the
+    /// replica `node` is admitted.
     pub(super) fn review_witnesses(&mut self, node: NodeId, proof: Proof) {
         let replica = self.replicas.get_mut(&node).expect("an admitted replica is known");
         let is_running = proof.trust == Trust::Running;
@@ -162,8 +167,8 @@ impl Core {
         if !is_trusted {
             self.requirement.mark = None;
         } else if !self.is_ready {
-            // Require only the previous mark, because the crash may have come when only one replica had
-            // stored the last one.
+            // Let the other replicas lag by one numbered flush, because the crash may have come when only
+            // this replica had stored the last one.
             self.requirement.mark = Some(Mark { flush: proof.mark.flush.saturating_sub(1), ..proof.mark });
         }
     }

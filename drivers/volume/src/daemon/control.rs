@@ -42,21 +42,22 @@ pub(crate) enum Request {
     Thaw,
     /// Raises the file's generation, so that earlier copies of it can be recognized.
     Checkpoint,
-    /// Starts a check, unless one with this number has been requested.
+    /// Starts a scrub of the replica, unless a check with this number was already requested.
     Check(u64),
     NextRound,
     StopTracking,
     /// Stores all checksums, before the process is ended.
     Clean,
-    /// Sent by the head that is served, under the replica's lock. The daemon responds with its [`Opening`],
-    /// and exits.
+    /// Hands the replica over to the current head's process. The head sends this while holding the replica's
+    /// lock; the daemon responds with its [`Opening`], and exits.
     HandOver(Epoch),
-    /// Replaces SIGKILL for a daemon that runs inside a head.
+    /// Stops a daemon that runs inside a head's process, where SIGKILL would kill the head too.
     End,
-    /// Must be sent under the replica's lock.
+    /// Takes a durable snapshot. The sender must hold the replica's lock.
     TakeSnapshot(SnapshotTag),
     KeepSnapshots(Wanted),
-    /// Waits at most this long for a head to settle the unverified blocks. The head needs the replica's lock.
+    /// Waits at most this long for a head to resolve the blocks that a crash has left unverified. The sender
+    /// must not hold the replica's lock, because the head needs it.
     AwaitSettled(Duration),
 }
 
@@ -113,7 +114,8 @@ pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
 
 impl Daemon {
     async fn execute(&self, request: Request) -> io::Result<Option<Opening>> {
-        // A conversion always waits, because its new checksums would hide the damage from a later head.
+        // Before data is copied, a head should resolve the unverified blocks. Snapshots proceed anyway if no head arrives in
+        // time. A format conversion never does, because its new checksums would hide any damage from a later head.
         let awaits_head = !self.settlement.is_head_overdue(tokio::time::Instant::now());
         let copies = matches!(request, Request::Freeze { .. } | Request::TakeSnapshot(_));
         if copies && awaits_head || matches!(request, Request::NextRound) {

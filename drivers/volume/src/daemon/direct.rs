@@ -45,7 +45,7 @@ pub(super) fn listen(daemon: Rc<Daemon>) -> Connector {
             let Some(offer) = daemon.offer(&export) else { continue };
             let ((requests, incoming), (outgoing, outcomes)) =
                 (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-            // If the head has given up, the queue of requests is closed.
+            // Ignore a failed send. If the head has stopped waiting, the request queue is dropped, which ends the session.
             drop(client.send(Direct { size: offer.size, requests, outcomes }));
             let session = Session { offer, is_structured: false, context: None };
             let connection = Rc::new(Connection { daemon: daemon.clone(), session });

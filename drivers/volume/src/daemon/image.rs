@@ -18,7 +18,7 @@ use scp_store::{
 
 use crate::native::image_checksums::{CHECKSUMS, ImageNeed, VERDICT};
 
-/// Size of one read of a check.
+/// Size of one read when the image is verified.
 const PIECE_BYTES: u64 = 1 << 20;
 /// How often a check looks for checksums that are still being written.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,7 +50,8 @@ impl Image {
         let checksums = match opened {
             Ok(checksums) => checksums,
             Err(error) => {
-                // A repair replaces checksums that cannot be opened.
+                // If the checksum file exists but cannot be opened, reject the image. That triggers a repair,
+                // which replaces the file.
                 self.is_rejected.set(self.is_rejected.get() || error.kind() != io::ErrorKind::NotFound);
                 return;
             }
@@ -86,8 +87,8 @@ impl Image {
         }
     }
 
-    /// Reads the blocks that the replica takes from the image, which records the damaged ones. If no checksums can be written,
-    /// a new verdict beside the file `status` decides instead.
+    /// Verifies the base image by reading the blocks that the replica uses from it; the reads record any damage. If `scpd` cannot
+    /// write block checksums, this uses its verdict on the whole image instead, from a file next to `status`.
     pub(super) async fn check(&self, store: &Store, status: &Path) -> io::Result<()> {
         let verdict = status.with_file_name(VERDICT);
         ignore_missing(fs::remove_file(&verdict))?;

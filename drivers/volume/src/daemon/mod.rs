@@ -62,7 +62,8 @@ pub(crate) struct Config {
     pub(crate) journal: PathBuf,
     /// Lock file shared by all replicas of the node, so that only one is scrubbed at a time.
     pub(crate) scrub_lock: PathBuf,
-    /// The files may have been copied while they were in use. A resync then does not rely on their checksums.
+    /// Whether the replica's files may be a copy that was made while they were in use. If so, a resync does
+    /// not rely on their checksums.
     pub(crate) is_modified: bool,
 }
 
@@ -93,7 +94,8 @@ struct Daemon {
     check_requested: Notify,
     wanted: RefCell<Option<snapshots::Wanted>>,
     wanted_arrived: Notify,
-    /// Cloned by whatever reads, receives or removes a durable snapshot. The replica is not handed over meanwhile.
+    /// Reference count of the tasks that read, receive or remove a durable snapshot. While there are any, the
+    /// replica is not handed over to a head's process.
     snapshot_users: Rc<()>,
     /// Notified for each request, which ends the long pause of an idle replica.
     used: Notify,
@@ -106,7 +108,8 @@ struct Daemon {
 }
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
-    // Replace a previous daemon's socket atomically, because its existence shows the replica's format.
+    // Replace a previous daemon's socket by renaming, so that it is never missing: other processes infer the
+    // replica's format from its existence.
     let new = socket.with_extension("tmp");
     ignore_missing(fs::remove_file(&new))?;
     let listener = UnixListener::bind(&new)?;
@@ -199,8 +202,8 @@ impl Daemon {
             store.use_journal(options.open(&config.journal)?).await?;
         }
         if config.is_modified {
-            // Drop the witnesses of a modified file, because they may have received writes that this file has
-            // lost.
+            // The file may have been restored, so clear its list of witnesses (replicas that may correct its
+            // unverified blocks). They may have received writes that this file has lost.
             store.record_witnesses(NO_WITNESSES).await?;
         }
         let place = place::dir_of_file(config.file.parent().ok_or(io::ErrorKind::InvalidInput)?);

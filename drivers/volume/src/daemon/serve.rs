@@ -37,7 +37,7 @@ const STATUS_BYTES_MAX: u64 = 1 << 30;
 /// How long a snapshot's reader waits for the repair of a damaged block, which takes a few seconds.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
 const REPAIR_POLL: Duration = Duration::from_millis(250);
-/// The number of entries in one region.
+/// The number of block checksum entries in one region.
 const ENTRIES_MAX: u32 = (scp_store::REGION_BYTES / scp_store::BLOCK_BYTES) as u32;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
@@ -47,14 +47,15 @@ const ONE_EXTENT: u8 = 1 << 3;
 struct Unverified;
 
 pub(super) enum Export {
-    /// The head's export, with the daemon's disconnect count at the time it was chosen.
+    /// The export that the head writes to. Holds the value of `Daemon::cuts` when the connection was opened;
+    /// a later value means that it has been cut.
     Head(u64),
     Snapshot(Rc<Snapshot>),
     Durable {
         snapshot: DurableSnapshot,
         _user: Rc<()>,
     },
-    /// The current contents, read-only.
+    /// A read-only export of the current contents, for a format conversion.
     Conversion,
 }
 
@@ -83,7 +84,7 @@ pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
 pub(super) async fn accept(listener: UnixListener, daemon: Rc<Daemon>) {
     loop {
         let (stream, daemon) = (next_client(&listener).await, daemon.clone());
-        // A client that disconnects reports the reason itself.
+        // Ignore connection errors here, because the NBD client reports them on its side.
         spawn_local(async move { drop(serve(stream, daemon).await) });
     }
 }
@@ -238,7 +239,8 @@ impl Connection {
         let (replica, store) = (&self.daemon.replica, self.daemon.store());
         let (range, count) = (from..from.saturating_add(bytes.into()), bytes / 8);
         let nothing = |()| Buffer::default();
-        // Refuse unverified blocks only for a head, because only a head can consult the other replicas.
+        // Refuse access to unverified blocks (left in doubt by a crash) only if the client is a head, because
+        // only a head can resolve them with the other replicas.
         for needed in kind.needs(range.clone()).filter(|_| matches!(offer.export, Export::Head(_))) {
             if store.has_unverified(needed).await? {
                 return Err(io::Error::other(Unverified));
@@ -341,7 +343,7 @@ impl Connection {
         }
     }
 
-    /// The context's id, and the length and flags of each extent.
+    /// Builds an NBD block status reply: the metadata context's id, then the length and flags of each extent.
     async fn status(&self, from: u64, bytes: u64) -> io::Result<Buffer> {
         let to = from.saturating_add(bytes);
         let context = self.session.context.filter(|_| bytes > 0 && to <= self.session.offer.size);
@@ -358,12 +360,13 @@ impl Connection {
                     };
                     chunks.map(extent).collect()
                 }
-                // Report the whole range of a snapshot as data, because any of it may be.
+                // Report the whole range of a snapshot as data, because any part of it may hold data.
                 (context, Export::Snapshot(_) | Export::Durable { .. }) => {
                     vec![(bytes, u64::from(context == Context::Depth))]
                 }
                 (context, Export::Head(_) | Export::Conversion) => {
-                    // Another replica of a flattened volume may still have the image where this one has a hole.
+                    // If this replica has no base image, report its holes as its own blocks, so that a resync
+                    // covers them. A replica that is not flattened yet may still read image data there.
                     let owns_holes = matches!(self.session.offer.export, Export::Head(_))
                         && self.daemon.store().header().image_bytes == 0;
                     let flags = |source: Source| match (context == Context::Depth, source) {
@@ -406,7 +409,7 @@ impl Connection {
             _ if error.get_ref().is_some_and(|cause| cause.is::<Unverified>()) => UNVERIFIED,
             io::ErrorKind::InvalidInput => 22,
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => 28,
-            // The next start restores a truncated image, or reports it.
+            // The base image is truncated, so end the daemon. Its next start restores the image, or reports the defect.
             io::ErrorKind::UnexpectedEof => {
                 self.daemon.failure.replace(Some(error.to_string()));
                 IO_ERROR

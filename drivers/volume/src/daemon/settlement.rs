@@ -11,10 +11,11 @@ use tokio::time::{Instant, sleep};
 use super::Daemon;
 use crate::nbd::Kind;
 
-/// A head that has not worked on unverified blocks for this long has settled all that it can. It retries
-/// sooner after a failure.
+/// After this long without a request about unverified blocks, the head is assumed to have resolved all that
+/// it can. A head that is retrying after a failure pauses for less.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
-/// A volume without a head for this long can get none, as during an upgrade from 0.3 or under a policy.
+/// If no head has opened the replica within this time, assume that none will. An upgrade from 0.3 or a policy
+/// can prevent the grant of a head.
 const HEAD_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -24,7 +25,7 @@ pub(super) struct Activity {
     last_at: Cell<Option<Instant>>,
     /// When recovery was first seen to have ended.
     recovered_at: Cell<Option<Instant>>,
-    /// No block is unverified, which lasts until the next crash.
+    /// Whether all unverified blocks have been resolved. Only another crash can create new ones.
     is_complete: Cell<bool>,
 }
 
@@ -45,7 +46,7 @@ impl Activity {
 }
 
 impl Daemon {
-    /// Returns `None` until recovery has ended.
+    /// Whether the unverified blocks have been resolved as far as possible. Returns `None` while crash recovery is still running.
     pub(super) async fn is_settled(&self) -> io::Result<Option<bool>> {
         let Activity { last_at, recovered_at, is_complete } = &self.settlement;
         if self.store().recover(0).await? > 0 {

@@ -28,7 +28,7 @@ pub(crate) struct Wanted {
 }
 
 pub(super) async fn run(daemon: Rc<Daemon>) {
-    // The previous process may have left space to be freed.
+    // Free the space of any snapshots that the previous process had not finished removing.
     daemon.remove_unwanted().await;
     let (mut failures, mut retry_at, mut attempted) = (0, Instant::now(), Vec::<WantedSnapshot>::new());
     loop {

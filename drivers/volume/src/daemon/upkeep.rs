@@ -30,7 +30,7 @@ const LISTED_MAX: usize = 16;
 /// Returns when the daemon must end.
 pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
     let recovering = daemon.clone();
-    // Whatever fails here is retried at each tick.
+    // Recover the dirty regions in the background. Errors are ignored, because each tick retries the recovery.
     tokio::task::spawn_local(async move { while let Ok(1..) = recovering.store().recover(1).await {} });
     let (mut changed_at, mut logged) = (None, String::new());
     loop {
@@ -120,7 +120,7 @@ fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
 }
 
-/// Continues a pass to its end, or until a newer request restarts it.
+/// Continues a scrub pass to its end, or until a newer check request restarts it.
 async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<()> {
     let (store, mut offset, mut stored_at) = (daemon.store(), began.offset, Instant::now());
     let save = async |progress: Scrub| {
@@ -128,7 +128,8 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
             .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })
             .await
     };
-    // Drop the cached stamp, so that `scpd` reads it from the disk and repairs any damage.
+    // Evict the replica's stamp (its metadata file) from the page cache, so that `scpd` rereads it from the
+    // disk and repairs any damage.
     let file = daemon.config.file.clone();
     tokio::task::spawn_blocking(move || file.parent().map(crate::stamp::drop_cached)).await?;
     while offset < store.header().size_bytes {

@@ -67,7 +67,7 @@ impl Disks {
         self.device(&path.to_string_lossy()).await
     }
 
-    /// The logins of all added disks.
+    /// The iSCSI logins of all added disks.
     pub(super) fn logins(&self) -> Vec<Login> {
         added(&self.dir).into_iter().filter_map(|disk| self.note(disk).login).collect()
     }

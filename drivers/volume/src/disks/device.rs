@@ -199,8 +199,8 @@ fn logical_volume(path: &Path) -> Option<String> {
     let device = std::fs::canonicalize(path).ok()?;
     let uuid =
         std::fs::read_to_string(Path::new("/sys/block").join(device.file_name()?).join("dm/uuid")).ok()?;
-    // The UUID is `LVM-ID`, or `LVM-ID-tpool` or similar for LVM's internal volumes. An empty pool has a link
-    // anyway.
+    // Skip LVM's internal volumes, whose UUID has a suffix, as in `LVM-ID-tpool`. Checking for the
+    // `/dev/GROUP/VOLUME` link is not enough, because an empty thin pool has one too.
     if uuid.strip_prefix("LVM-")?.contains('-') {
         return None;
     }

@@ -33,21 +33,21 @@ const SETTINGS: [(&str, &str); 4] = [
 /// returned.
 const DEVICE_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Formats have their headers within this distance from either end of a device.
+/// Number of bytes checked at each end of a device, where on-disk formats have their headers.
 const EDGE_BYTES: u64 = 1 << 20;
 
 /// How an added disk is connected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Login {
     pub lun: Lun,
-    /// The platform created the record and the session.
+    /// Whether the platform, rather than an administrator, created the open-iscsi node record and the session.
     pub is_own: bool,
 }
 
 /// What [`prepare`] has changed.
 pub(super) struct Prepared {
     pub is_new: bool,
-    /// The kernel had the LUN before.
+    /// Whether the kernel already had a device for the LUN.
     was_attached: bool,
     /// Files of the record, with their former contents.
     former: Vec<(PathBuf, String)>,
@@ -152,7 +152,8 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
     Err(format!("the target has no disk at LUN {} for this server: {lun}", lun.number))
 }
 
-/// Removes the LUN's device. The session ends too if it is ours and has no other disk, unless `others` need its record.
+/// Removes the LUN's device. Also ends the iSCSI session if the platform created it, it has no other disk,
+/// and no login in `others` needs its node record.
 pub(super) async fn disconnect(login: &Login, others: &[Login]) {
     let lun = &login.lun;
     if !login.is_own {

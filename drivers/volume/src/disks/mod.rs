@@ -362,7 +362,8 @@ impl Disks {
         if let Some(task) = self.logging_in.lock().await.remove(&disk) {
             task.abort();
         }
-        // The SAN may have replaced the LUN, and the new one may have been added under the same number.
+        // Stay connected if another added disk has the same LUN number, as happens when the SAN has replaced
+        // the LUN and the new one was added.
         let others = self.logins();
         if let Some(login) = login.filter(|login| others.iter().all(|other| other.lun != login.lun)) {
             lun::disconnect(&login, &others).await;

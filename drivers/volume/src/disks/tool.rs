@@ -9,7 +9,7 @@ use tokio::process::Command;
 const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
 /// Debian's directories for these tools; `scpd` may have been started with a shorter path.
 const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-/// Lines that come before the cause of a failure.
+/// Prefixes of the output lines to skip when looking for the cause of a failure.
 const PREAMBLES: [&str; 2] = ["WARNING", "iscsiadm: Could not login to"];
 
 /// Returns a program's output or, if it failed, its first message.
@@ -37,7 +37,7 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     Err(format!("{program}: {first}"))
 }
 
-/// Fails with the command that installs a program, unless it is installed.
+/// Fails if a program is not installed. The error includes the command that installs it.
 pub(super) fn require(program: &str, package: &str) -> Result<(), String> {
     match std::env::split_paths(SEARCH_PATH).any(|dir| dir.join(program).exists()) {
         true => Ok(()),

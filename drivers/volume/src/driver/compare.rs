@@ -27,7 +27,8 @@ use crate::{
 const PIECE_BYTES: u64 = 1 << 20;
 /// Number of regions in one request for digests.
 const BATCH_REGIONS: u32 = 128;
-/// A call returns its position after this time, well within the timeout of a request between nodes.
+/// Time after which a comparison call returns the offset that it has reached. It is well within the timeout
+/// of a request between nodes.
 const STEP: Duration = Duration::from_secs(5);
 
 struct Replicas(Vec<Pipeline>);
@@ -110,7 +111,8 @@ impl Volumes {
         offset: u64,
     ) -> io::Result<Vec<u64>> {
         let mut suspects = Vec::new();
-        // A second read clears most writes in flight, without holding the guest.
+        // Read each differing block again. This rules out most differences caused by writes in flight,
+        // without pausing the guest's I/O.
         for block in replicas.differing(offset, PIECE_BYTES).await? {
             suspects.extend(replicas.differing(block, BLOCK_BYTES).await?);
         }

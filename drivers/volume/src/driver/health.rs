@@ -33,7 +33,7 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run).unwrap_or_default().into_iter();
         let processes = volumes.flat_map(|volume| [Process::Head(volume), Process::StorageDaemon(volume)]);
         let mut due: Vec<Process> = processes.chain([Process::Gateway]).collect();
-        // Subtract half an interval, so that a call that comes slightly early does not postpone the round.
+        // Subtract half an interval, so that a call that comes slightly early does not postpone the next probe of all processes.
         if !watchdog.start_round(HEALTHY_PROBE_INTERVAL - PROBE_INTERVAL / 2) {
             due.retain(|it| watchdog.suspects(&self.pid_file(*it)));
         }

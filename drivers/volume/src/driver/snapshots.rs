@@ -78,8 +78,8 @@ impl Volumes {
     }
 
     /// Makes this node's replica remove the unwanted snapshots up to index `as_of`, and receive those that it
-    /// lacks, in the background. `wanted` starts with the oldest. The call must be repeated, because a new
-    /// process has no list.
+    /// lacks, in the background. `wanted` starts with the oldest. Call it periodically, because the replica's
+    /// process forgets the list when it restarts.
     pub async fn keep_snapshots(
         &self,
         volume: ResourceId,

@@ -18,8 +18,8 @@ impl Volumes {
         volumes
     }
 
-    /// Closes the head, unless it is waiting for a replica. Call it only on a node that reaches the city,
-    /// because the guest needs the next epoch.
+    /// Closes the head, unless it is waiting for a replica. Call it only on a node that can reach the city,
+    /// because the guest's I/O waits until the city grants a new head.
     pub async fn replace_head(&self, volume: ResourceId) -> io::Result<()> {
         let _turn = self.heads.write().await;
         let said = orders::ask(&self.paths().head_socket(volume)).await?;

@@ -25,7 +25,7 @@ use crate::{
     nbd::{Kind, REQUEST_BYTES_MAX, Reply, Request, server},
 };
 
-/// Maximum number of a guest's requests in progress, beyond which it waits. QEMU has 16.
+/// Maximum number of a guest's requests in flight; further ones wait. QEMU issues at most 16 concurrently.
 const ASKED_MAX: usize = 64;
 /// The buffer holds 16 small requests. Most of a large one bypasses it without being copied.
 const BUFFER_BYTES: usize = 80 << 10;
@@ -151,7 +151,8 @@ async fn ask(
     answers: Answers,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
-    // Trims end with the connection: a later piece could erase what the next connection has written.
+    // Large trims run in pieces, and are cancelled when this connection ends. Otherwise a late piece could
+    // erase what the next connection has written.
     let (mut trims, turn) = (JoinSet::new(), Arc::new(Semaphore::new(1)));
     loop {
         let mut head = [0; 28];

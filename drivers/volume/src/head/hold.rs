@@ -19,7 +19,7 @@ pub const HOLD_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Hold {
     id: u64,
-    /// `None` while requests are in flight.
+    /// The request id of the hold's flush; `None` while earlier requests are still in flight.
     flush: Option<Ticket>,
     /// Notified once every replica in sync has all acknowledged writes on disk.
     held: Option<oneshot::Sender<()>>,
@@ -59,8 +59,8 @@ impl Head {
         true
     }
 
-    /// Starts the requests that a waiting head has held back, once it is ready. Returns whether the head has
-    /// closed.
+    /// Once the head is ready, starts the requests that it queued while it waited on a live migration's
+    /// destination. Returns whether the head has closed.
     pub(super) fn release_early(&mut self) -> bool {
         let early = self.early.take_if(|_| self.core.sync().is_ready);
         early.into_iter().flatten().any(|request| self.take(request))

@@ -46,7 +46,8 @@ pub(super) fn is_this_process(pid_file: &std::path::Path) -> bool {
 /// Returns when the hosted replica has ended, or the head has closed without one.
 pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local: Local) {
     let paths = config.paths();
-    // Wait until the head is connected, so that the guest's start does not wait for this.
+    // Wait until the head is ready and connected to the local replica, so that moving the replica does not
+    // delay the guest's start.
     let is_connected = |said: &Said| said.sync.is_ready && !said.sync.lost.contains(&config.me);
     let (turn, opening) = loop {
         if said.has_changed().is_err() || said.wait_for(is_connected).await.is_err() {
@@ -74,8 +75,8 @@ pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local:
     if let Err(error) = ended {
         tracing::warn!(%error, "the local replica has failed");
     }
-    // Remove the pid file, or the watchdog would kill this process. No other process writes it while it names
-    // a running process.
+    // Remove the replica's pid file, or the watchdog would kill this process as a hung replica. This cannot
+    // race, because no other process writes the file while it names a running process.
     if is_this_process(&pid) {
         let _ = fs::remove_file(pid);
     }

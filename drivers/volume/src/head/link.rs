@@ -44,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for TCP and TLS. Opening the replica also waits for its disk, and has [`STUCK_AFTER`].
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// One list of damaged blocks is repaired within this time.
+/// Interval between queries for a replica's damaged blocks, long enough to repair the blocks from one query.
 const DAMAGE_INTERVAL: Duration = Duration::from_secs(2);
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -59,7 +59,7 @@ pub(super) struct Sent {
     pub(super) range: Range,
     /// The data to write.
     pub(super) bytes: Bytes,
-    /// The mark that the replica stores after this flush.
+    /// The flush number (mark) that the replica stores after this flush.
     pub(super) mark: Option<Mark>,
     /// The recipient of the response, if not the core.
     pub(super) caller: Option<oneshot::Sender<Result<Bytes, Errno>>>,
@@ -103,7 +103,7 @@ struct Connection {
     data: Data,
     /// Connection for pinging the replica's server, if that is another node.
     ping: Option<Box<dyn Stream>>,
-    /// `None` if the replica's server runs release 0.2.
+    /// Connection over which the replica is told to store marks (flush numbers). `None` if its server runs release 0.2.
     marks: Option<Box<dyn Stream>>,
     /// Size of the replica, in bytes.
     size: u64,
@@ -224,8 +224,8 @@ impl Link {
             let size = client::open(&mut data, &export).await?;
             ((Data::Socket(data), size), Some(ping))
         };
-        // Read the proof last, so that the data connection breaks if the storage daemon is replaced before
-        // then.
+        // Request the proof (the replica's report of what data it holds) last. If the storage daemon is
+        // replaced in between, the data connection breaks, so it is never used with another daemon's proof.
         let mut marks = self.gateway().await?;
         let greeting = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
         let marks = greeting.is_some().then_some(marks);
@@ -265,7 +265,7 @@ impl Link {
     pub(super) async fn list_damage(self, events: mpsc::UnboundedSender<Event>) {
         let mut offset = 0;
         loop {
-            // The link reports a replica that cannot be reached.
+            // Treat errors as an empty list, because the main connection already reports an unreachable replica.
             let offsets =
                 timeout(STUCK_AFTER, self.damage(offset)).await.ok().and_then(Result::ok).unwrap_or_default();
             offset = offsets.get(NUMBERS_MAX as usize - 1).map_or(0, |last| last + 1);
@@ -341,7 +341,8 @@ impl Link {
         }
     }
 
-    /// Answers a numbered flush once the replica has stored its mark. The guest's requests do not wait for that.
+    /// Has the replica store the number (mark) of each numbered flush, and only then reports that flush as
+    /// complete. The guest's requests do not wait for this.
     async fn store_marks(
         &self,
         mut marks: Option<Box<dyn Stream>>,

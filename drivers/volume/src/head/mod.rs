@@ -52,14 +52,14 @@ use crate::{
     paths::Paths,
 };
 
-/// Interval at which replicas store a new mark while the guest writes. It costs each of them two flushes.
+/// Interval at which replicas store a new mark (flush number) while the guest writes. Each mark costs a replica two flushes.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between reports of a new mark, because each is an entry in the Raft log.
+/// Minimum interval between reports of a new mark (flush number) to the city, because each is an entry in the Raft log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of events handled in one batch.
 const TOGETHER_MAX: usize = 256;
-/// The caller that closes a head gets its response, records it, and ends the process. If the caller has
-/// crashed, the head exits by itself after this time.
+/// Time after which a closed head exits by itself. Normally `scpd` records the close and ends the process
+/// sooner, unless it has crashed.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
 
 /// The startup configuration of the process.
@@ -77,7 +77,7 @@ pub struct Config {
     /// An earlier head has run since the node was started, so its guest may still be running.
     #[serde(default)]
     pub is_successor: bool,
-    /// The head's guest is being migrated here, and connects before the first order.
+    /// Whether the guest is being live-migrated here, and so connects before the head has its first configuration.
     #[serde(default)]
     pub is_waiting: bool,
 }
@@ -89,7 +89,7 @@ impl Config {
 }
 
 enum Event {
-    /// A new connection, which replaces the previous one unless that was reported as lost.
+    /// A replica has connected. If its previous connection was not reported as lost, this one replaces it.
     Connected {
         node: NodeId,
         sender: mpsc::UnboundedSender<Sent>,
@@ -115,14 +115,14 @@ enum Event {
         offsets: Vec<u64>,
     },
     Unverified(unverified::Progress),
-    /// A guest's request, which is answered under its own handle.
+    /// A request from the guest. The reply carries the request's NBD handle.
     Asked {
         command: Command,
         bytes: Bytes,
         answers: Answers,
         handle: u64,
     },
-    /// See [`Core::read_or_zero`].
+    /// Reads a block, and zeroes it if it is damaged on every replica. See [`Core::read_or_zero`].
     ReadOrZero {
         offset: u64,
         answers: Answers,
@@ -132,14 +132,14 @@ enum Event {
     Order(Box<EnsureHead>),
     /// Requests a graceful shutdown.
     Close(oneshot::Sender<()>),
-    /// See [`hold`]. The number identifies the hold.
+    /// Holds back the guest's requests for a snapshot: see [`hold`]. The number identifies the hold.
     Hold(u64, oneshot::Sender<()>),
     Release(u64),
 }
 
 /// The data buffer of one request.
 struct Kept {
-    /// The data's offset in the volume; `None` if it was read, and is written elsewhere as a whole.
+    /// The volume offset of a write's data. `None` for data that was read from a replica, which is only ever passed on whole.
     from: Option<u64>,
     bytes: Bytes,
 }
@@ -151,12 +151,14 @@ struct Head {
     links: BTreeMap<NodeId, (Link, AbortHandle)>,
     local: host::Local,
     senders: BTreeMap<NodeId, (mpsc::UnboundedSender<Sent>, u64)>,
-    /// A task for each replica that the order calls damaged.
+    /// Tasks that list damaged blocks, one for each replica that the head's configuration flags as damaged.
     damage_listers: tokio::task::JoinSet<()>,
     /// Connected replicas that may have unverified blocks which no task is resolving yet.
     unswept: BTreeSet<NodeId>,
-    /// Replicas for which recording the witnesses has started on the present connection.
+    /// Replicas that, on their current connection, have started to record their witnesses (the peers that can
+    /// correct their unverified blocks).
     recorded: BTreeSet<NodeId>,
+    /// Whether the volume may be reported as ready without waiting for a replica to store its witness record.
     /// See [`Head::delay_opening`].
     may_open: bool,
     /// The newest configuration from the city.
@@ -167,18 +169,18 @@ struct Head {
     asked: HashMap<Ticket, Asked>,
     refusals: probe::Refusals,
     said: watch::Sender<Said>,
-    /// The mark in the published status, and when it was set.
+    /// The mark (flush number) in the published status, and when it was set.
     reported: (Mark, Instant),
     closing: Option<Closing>,
     hold: Option<Hold>,
-    /// The requests that a waiting head holds until it is ready for the first time.
+    /// Guest requests that a head on a live migration's destination queues until it first becomes ready.
     early: Option<Vec<Event>>,
 }
 
 /// The state of a closing head. It accepts no new requests, finishes the current ones and flushes, which
 /// leaves its replicas identical.
 struct Closing {
-    /// `None` while requests are in progress.
+    /// The request id of the final flush; `None` while other requests are still in flight.
     flush: Option<Ticket>,
     done: oneshot::Sender<()>,
 }
@@ -409,7 +411,7 @@ impl Head {
             _ => Bytes::new(),
         };
         if let Some((sender, _)) = self.senders.get(&node) {
-            // A link that has just broken reports that itself.
+            // Ignore a failed send: the link to the replica has just broken, and reports that itself.
             let _ = sender.send(Sent::new(ticket, command, bytes, self.core.mark_of(ticket)));
         }
     }

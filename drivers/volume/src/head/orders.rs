@@ -22,20 +22,21 @@ const CLOSED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Serialize, Deserialize)]
 enum Told {
     Order(Box<EnsureHead>),
-    /// Answered with [`Said`].
+    /// Requests the head's status ([`Said`]).
     Ask,
-    /// Answered with [`Said`] at each change, from the present on.
+    /// Subscribes to the head's status ([`Said`]), which is sent at each change from the current one on.
     Follow,
     /// Flush everything and end.
     Close,
-    /// Answered with [`Said`] once the guest's requests are held, and again for [`Told::Release`] if they still are.
+    /// Holds back the guest's requests. The head sends its status ([`Said`]) once they are held, and again
+    /// after [`Told::Release`] if the hold has lasted until then.
     Hold,
     Release,
-    /// Answered with [`Traffic`]. A head of release 0.2 closes the connection instead.
+    /// Requests the guest's I/O counters ([`Traffic`]). A head of release 0.2 closes the connection instead.
     Count,
-    /// Answered with the offsets of the zeroed blocks, or an error.
+    /// Zeroes blocks that no replica has intact. Answered with their offsets, or an error.
     ZeroDamaged,
-    /// Answered with success or a [`Fault`]. A head of release 0.3 closes the connection instead.
+    /// Checks that the volume works. Answered with success or a [`Fault`]. A head of release 0.3 closes the connection instead.
     Probe,
 }
 
@@ -70,7 +71,7 @@ pub(super) fn serve(
         while let Ok((stream, _)) = listener.accept().await {
             connection += 1;
             let (events, said) = (events.clone(), said.clone());
-            // Do not wait for a client that breaks off.
+            // Serve each control connection in its own task, so that one that stalls or breaks does not block the others.
             tokio::spawn(async move { drop(obey(stream, connection, &events, said).await) });
         }
     });

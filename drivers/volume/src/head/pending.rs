@@ -25,14 +25,15 @@ use crate::{
 
 /// How long a disk may make no progress, as when it is busy or spins up.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(10);
-/// The limit for one request while others complete, or while this server is overloaded.
+/// Age at which one unanswered request makes the replica count as stuck, even if other requests complete or
+/// this server is overloaded.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
 /// A server is pinged once a reply has been outstanding for this long.
 const PING_AFTER: Duration = Duration::from_millis(100);
 /// Timeout of a ping, unless earlier pings were slow.
 pub(super) const ALIVE_WITHIN: Duration = Duration::from_millis(500);
 const ALIVE_WITHIN_MAX: Duration = Duration::from_secs(5);
-/// How long the slowest ping keeps the timeout extended.
+/// A slow ping extends the timeout of later pings for this long.
 const SLOW_PING_LASTS: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

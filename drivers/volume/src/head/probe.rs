@@ -13,7 +13,8 @@ use crate::core::{Command, Errno, Range};
 pub(super) const NO_SPACE: Errno = 28;
 /// A volume counts as not working while a request has waited for this long.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// A guest repeats a refused write within this time, even one that its hypervisor has paused.
+/// How long a failed write makes the probe fail. A guest retries the write within this time, even if its
+/// hypervisor has paused it.
 const REFUSAL_LASTS: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]

@@ -42,7 +42,8 @@ impl Pacer {
             self.slot =
                 (core.missing_bytes() > 0).then(background::try_slot).flatten().map(|slot| (slot, now));
             if self.slot.is_none() {
-                // Comparisons and the repair of single blocks need no slot.
+                // Run the core with a budget of zero bytes. It still compares replicas and repairs single
+                // blocks, which needs no resync slot.
                 core.copy(0);
                 self.paused_until = now + POLL_INTERVAL;
             }

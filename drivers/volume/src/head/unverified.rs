@@ -50,7 +50,7 @@ pub(super) enum Progress {
     },
     /// The replica has recovered all its regions, and has unverified blocks.
     Recovered(NodeId),
-    /// The replica's unverified blocks are settled, or their witnesses are recorded.
+    /// The replica's unverified blocks are resolved, or it has recorded which peers (witnesses) can resolve them later.
     Secured(Connection),
     SweepFailed(Connection),
 }
@@ -72,7 +72,7 @@ pub(super) struct Connection {
 
 impl Connection {
     async fn call(&self, kind: Kind, from: u64, length: u64, bytes: Bytes) -> Result<Bytes, Failure> {
-        /// Start beyond the range of the core's tickets.
+        /// Start these request ids at 2^63, so that they never collide with those that the core assigns.
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
         let (ticket, (caller, answer)) = (NEXT.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         let range = Range { from, to: from + length };
@@ -100,7 +100,8 @@ impl Connection {
     }
 }
 
-/// Returns `None` if the witness has nothing to offer: its block is damaged, or it is a qcow2 replica.
+/// Maps the reply of a witness (the replica consulted about a block) to `None` if it cannot help: its block
+/// is damaged, or it is a qcow2 replica.
 fn offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
         Err(Failure::Refused(_)) => Ok(None),
@@ -113,8 +114,8 @@ fn offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
 pub(super) struct Settlement {
     replica: Connection,
     witnesses: Vec<Connection>,
-    /// Unit of settlement: [`REGION_BYTES`], or one block while a witness is absent, so that as little as
-    /// possible is accepted without it.
+    /// How many bytes are resolved at a time: normally [`REGION_BYTES`]. While a replica that could correct
+    /// them is absent, it is one block, so that as little as possible is accepted unchecked.
     unit: u64,
 }
 
@@ -142,7 +143,7 @@ impl Settlement {
         self.replica.call(Kind::Accept, range.from, range.bytes(), Bytes::new()).await.map(drop)
     }
 
-    /// Replaces a lost block with a witness's verified version, or else with an unverified one.
+    /// Replaces a block that was lost in a crash with another replica's version, preferring a verified one to an unverified one.
     async fn restore(&self, offset: u64) -> Result<(), Failure> {
         for accepts in [false, true] {
             for witness in &self.witnesses {
@@ -157,8 +158,8 @@ impl Settlement {
         Ok(())
     }
 
-    /// Replaces a block with the witness's version. Returns the offset, unless the witness cannot read the
-    /// block.
+    /// Replaces a block with its version on the replica `witness`. Returns the offset, or `None` if that
+    /// replica cannot read the block.
     async fn replace(&self, witness: &Connection, offset: u64) -> Result<Option<u64>, Failure> {
         let read = witness.call(Kind::Read, offset, BLOCK_BYTES, Bytes::new()).await;
         let Some(block) = offered(read)? else { return Ok(None) };
@@ -179,11 +180,12 @@ impl Settlement {
         Ok(())
     }
 
-    /// Resolves all unverified blocks, and removes the witness record. `link` is the replica's link.
+    /// Resolves all of the replica's unverified blocks, then removes its record of the peers (witnesses) that
+    /// could correct them. `link` leads to that replica.
     pub(super) async fn sweep(&self, link: &Link) -> io::Result<()> {
         let Some(mut lister) = link.checksums().await? else {
-            // A replica with checksums also refuses while it serves no head. In that case it has cut the
-            // connection, so this flush fails.
+            // The replica refused the checksum connection. Either it has no usable checksums, or it currently serves no
+            // head. In the second case it has also cut our data connection, which this flush detects.
             let flushed = self.replica.call(Kind::Flush, 0, 0, Bytes::new()).await;
             return flushed.map(drop).map_err(io::Error::other);
         };
@@ -234,13 +236,14 @@ impl Head {
                 (Some(_), Err(Failure::Refused(errno))) => {
                     self.core.answered(replica.node, request.ticket, Err(errno))
                 }
-                // If a witness was lost, the replica refuses the request again.
+                // Resend the request. If a peer disconnected before the blocks were resolved, the replica
+                // refuses it again, which starts another attempt.
                 (Some(sender), Ok(()) | Err(Failure::Disconnected)) => drop(sender.send(request)),
             },
             Progress::Recovered(node) => self.record_witnesses(node),
             Progress::Secured(replica) => self.may_open |= replica.is_open(),
             Progress::SweepFailed(replica) => {
-                // A replica that cannot store the record, as on a full disk, must not keep the volume closed.
+                // Open the volume even if the replica could not store its witness record, for example because its disk is full.
                 self.may_open |= replica.is_open();
                 let node = replica.node;
                 self.recorded.remove(&node);
@@ -249,8 +252,8 @@ impl Head {
         }
     }
 
-    /// Starts resolving the unverified blocks of each newly connected in-sync replica, once its witnesses are
-    /// connected. Until then, the replica records who they are.
+    /// Starts resolving the unverified blocks of each newly connected in-sync replica, once the peers that can correct
+    /// them (its witnesses) are connected. Until then, the replica only records who these peers are.
     pub(super) fn sweep(&mut self) {
         for node in self.unswept.clone() {
             let is_due = self.core.is_current(node) && self.core.witnesses(node).are_all;
@@ -272,8 +275,8 @@ impl Head {
         }
     }
 
-    /// Keeps the volume closed and the witnesses in sync until these are recorded, because a later head
-    /// could not know them otherwise.
+    /// Reports the volume as not ready, and no replica as lost, until the replica in use has recorded its witnesses (the peers
+    /// that can correct its unverified blocks). If they became stale first, a later head could not identify them.
     pub(super) fn delay_opening(&mut self, sync: &mut HeadSync) {
         if !self.may_open && self.senders.keys().any(|node| self.core.witness_record(*node).is_some()) {
             sync.is_ready = false;
@@ -314,8 +317,8 @@ impl Head {
     }
 }
 
-/// Makes a replica recover all its regions. That can take longer than a request on the guest's connection
-/// may.
+/// Makes a replica run crash recovery on all its regions. This uses a separate connection, because it can
+/// exceed the request timeout on the one for the guest's I/O.
 async fn recover(link: Link, replica: Connection) -> io::Result<Progress> {
     let Some(mut lister) = link.checksums().await? else { return Ok(Progress::Secured(replica)) };
     let mut offset = 0;

@@ -43,14 +43,15 @@ use crate::{
 /// The name of the export that a conversion reads.
 pub(crate) const EXPORT: &str = "convert";
 const PIECE_BYTES: u64 = 1 << 20;
-/// A conversion disconnects the head for its final round once a round has copied no more than this.
+/// Each conversion round copies what changed during the previous one. Once a round copies at most this much,
+/// the head is disconnected for the final round.
 const LAST_ROUND_BYTES: u64 = 16 << 20;
-/// Maximum number of rounds. A guest that writes faster than the conversion copies is not throttled; the
-/// conversion is retried later.
+/// Maximum number of copy rounds in a conversion. If the guest writes faster than they copy, it is not
+/// throttled; the conversion is retried later.
 const ROUNDS_MAX: usize = 100;
 const FROZEN_PAUSE: Duration = Duration::from_secs(10);
-/// Upper bound of the space that a conversion leaves free, which is otherwise a twentieth of the disk. Guests
-/// pause when the disk is full.
+/// A conversion leaves 5% of the disk free, but at most this much. The reserve is needed because guests pause
+/// when the disk is full.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
 const RETRY: Backoff = Backoff::from_millis(1_000, 3_600_000);
 /// Progress is rounded down to this, because each change costs an entry in the Raft log.
@@ -77,12 +78,12 @@ impl Conversions {
         entries
     }
 
-    /// The progress of a conversion's first round, or `None` if the replica is not being converted.
+    /// The progress of a conversion's initial full copy, or `None` if the replica is not being converted.
     pub(crate) fn percent(&self, volume: ResourceId) -> Option<u8> {
         self.entries().get(&volume).map(|entry| entry.percent.load(Ordering::SeqCst))
     }
 
-    /// Cancels a conversion. The caller holds the replica's lock, so no switch can follow.
+    /// Cancels a conversion. The caller holds the replica's lock, so the conversion cannot still switch to its new file.
     pub(crate) fn cancel(&self, volume: ResourceId) {
         if let Some(entry) = self.entries().remove(&volume) {
             entry.is_over.store(true, Ordering::SeqCst);
@@ -147,7 +148,8 @@ impl Conversion {
         self.ensure_wanted().map(|()| turn)
     }
 
-    /// Takes the replica's lock, unless a backup is reading a snapshot, which a switch would end.
+    /// Takes the replica's lock. Returns `None` while a backup is reading a snapshot, because switching to
+    /// the converted file would end that snapshot.
     async fn lock_unless_frozen(&self) -> io::Result<Option<Turn>> {
         let turn = self.lock().await?;
         Ok((!frozen::is_frozen(&self.copies.paths, self.order.volume)).then_some(turn))
@@ -168,7 +170,7 @@ impl Conversion {
             self.percent.store(0, Ordering::SeqCst);
             let _turn = Turn::take(&self.copies.paths, self.order.volume).await?;
             self.files().finish_switch()?;
-            // The process may have ended.
+            // Ignore errors, because the replica's process may have exited.
             let _ = stop_tracking(&self.copies.paths, self.order.volume).await;
         }
         result
@@ -176,7 +178,7 @@ impl Conversion {
 
     async fn convert(&self) -> io::Result<()> {
         let (paths, volume, place) = (&self.copies.paths, self.order.volume, place::dir_of_file(&self.dir()));
-        // This can take minutes, for which the lock must not be held.
+        // Unpack the base image before taking the replica's lock, because unpacking can take minutes.
         image::raw(paths, &self.order)?;
         let image_times = flatten::image_times(&self.dir());
         let turn = self.lock().await?;
@@ -215,7 +217,8 @@ impl Conversion {
         ))
     }
 
-    /// The snapshots that only the old file has. None is taken under the replica's lock.
+    /// Returns the snapshots that the old file has and the converted file lacks. No new snapshot can be taken
+    /// while the caller holds the replica's lock.
     fn missing_snapshots(&self, replica: &Replica) -> Vec<SnapshotTag> {
         let tags = Status::read(&self.copies.paths, self.order.volume).map(|status| status.tags);
         tags.into_iter().flatten().filter(|tag| replica.find_snapshot(tag.id).is_none()).collect()
@@ -234,7 +237,7 @@ impl Conversion {
         Ok(())
     }
 
-    /// Copies the blocks of the current round, and flushes. Returns their bytes.
+    /// Copies the blocks of the current conversion round, and flushes. Returns the number of bytes copied.
     async fn copy(&self, source: &Source<'_>, replica: &Replica) -> io::Result<u64> {
         let (mut blocks, (mut stream, size)) = (source.blocks().await?, source.connect().await?);
         let (bytes, place) = (blocks.bytes(), place::dir_of_file(&self.dir()));
@@ -261,7 +264,7 @@ impl Conversion {
                 let percent = copied * 100 / bytes / STEP_PERCENT * STEP_PERCENT;
                 self.percent.store(u8::try_from(percent).unwrap_or(100), Ordering::SeqCst);
             }
-            // Throttle only the first round, because later rounds must outpace the guest's writes.
+            // Throttle only the initial full copy. Later rounds copy the guest's new writes, and must outpace them.
             if source.is_in_first_round() && are_zero.contains(&false) {
                 background::spend(range.bytes()).await;
             }
@@ -284,11 +287,12 @@ impl Conversion {
         }
     }
 
-    /// Must be called under the replica's lock.
+    /// Copies the last changes, and switches to the converted file. The caller holds the replica's lock.
     async fn finish(&self, mut source: Source<'_>, replica: Replica) -> io::Result<()> {
         let (paths, volume, files) = (&self.copies.paths, self.order.volume, self.files());
         source.verify()?;
-        // Refuse a file that may have been restored, because its new stamp would hide that doubt.
+        // Refuse a file that may have been restored from a backup. The converted file gets a fresh stamp
+        // (metadata file), which would erase the signs of the restore.
         if !matches!(files.proof()?.trust, Trust::Running | Trust::Restarted) {
             return Err(io::Error::other("no head has confirmed the replica since its files were modified"));
         }
@@ -309,7 +313,7 @@ impl Conversion {
         drop(replica);
         end_daemon(paths, volume).await?;
         files.switch()?;
-        // From here on, the agent's next order repeats whatever fails.
+        // The conversion is complete. If a step below fails, the agent's next `EnsureReplica` repeats it.
         self.is_over.store(true, Ordering::SeqCst);
         self.copies.start(&self.order, &self.dir()).await?;
         copy::serve(paths, volume, head).await

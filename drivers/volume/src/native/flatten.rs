@@ -64,17 +64,18 @@ fn image_bytes(dir: &Path) -> Option<u64> {
     header_of(&file).ok().map(|header| header.image_bytes)
 }
 
-/// Whether the file needs an image that its volume has released: it is from before the volume was flattened.
+/// Whether the replica's file needs a base image that its volume has released. This happens if the file
+/// predates the flattening of the volume.
 pub(crate) fn lacks_image(dir: &Path, order: &EnsureReplica) -> bool {
     order.base.is_none() && image_bytes(dir).is_some_and(|bytes| bytes > 0)
 }
 
-/// Removes the links to the image if the replica's file needs none. Returns whether that is so.
+/// Removes the links to the base image if the replica's file does not need one. Returns whether the image is unneeded.
 pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool> {
     if image_bytes(dir) != Some(0) {
         return Ok(false);
     }
-    // Remove this record first, because with it a missing image counts as a defect.
+    // Remove the image's recorded length before the image, because a missing image counts as a defect while that record exists.
     if found(fs::remove_file(dir.join(BASE_LENGTH)))?.is_some() {
         sync_dir(dir)?;
     }

@@ -35,7 +35,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
         Some((ImageFormat::Raw | ImageFormat::Iso, _)) => return Ok(Some(base)),
         Some((ImageFormat::Qcow2, digest)) => digest,
     };
-    // qemu-img ignores a part of a sector.
+    // Round down, because qemu-img ignores a trailing partial sector.
     let size = qcow2_size(&base)? / 512 * 512;
     let is_complete = |file: &Path| fs::metadata(file).is_ok_and(|file| file.len() == size);
     if is_complete(&own) {
@@ -124,7 +124,8 @@ fn unpack(paths: &Paths, image: &Path, raw: &Path) -> io::Result<()> {
 /// Removes the unpacked images that no replica links to.
 pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
-        // Release 0.3 tracked no files. The two links of an unused file are this one and the shredder's.
+        // Register the file with the shredder, which release 0.3 did not do. An unused file then has two hard
+        // links: this directory's and the shredder's.
         paths.shredder().track(&entry.path())?;
         if entry.metadata().is_ok_and(|file| file.nlink() <= 2) {
             ignore_missing(fs::remove_file(entry.path()))?;

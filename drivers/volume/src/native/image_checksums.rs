@@ -22,9 +22,11 @@ use super::{
 };
 use crate::{copy::BASE, paths::Paths, stamp::write_volatile};
 
-/// The checksums in a replica's directory. The file is empty if the image was damaged before it had any.
+/// Name of the file with the base image's block checksums, in a replica's directory. It is empty if the image
+/// was found damaged before they were computed.
 pub(crate) const CHECKSUMS: &str = "image.sums";
-/// Whether the image matched its digest when its checksums could not be written. The file is beside the replica's status.
+/// Name of the file that says whether the base image matched its digest. It is written next to the replica's
+/// status file if the block checksums cannot be written.
 pub(crate) const VERDICT: &str = "image.verdict";
 
 /// What a replica's process needs `scpd` to do for its image. The more urgent variant is first.
@@ -42,7 +44,8 @@ fn shared(paths: &Paths, dir: &Path, digest: Digest) -> PathBuf {
     shared_dir(paths).join(format!("{digest}.{}.sums", raw_name(dir)))
 }
 
-/// Gives a replica the checksums of an earlier clone. Returns whether the replica has a file of checksums.
+/// Hard-links the image checksums of an earlier clone of the same image into the replica's directory. Returns
+/// whether the replica then has a checksum file.
 pub(super) fn link(paths: &Paths, dir: &Path, digest: Digest) -> bool {
     let own = dir.join(CHECKSUMS);
     own.exists() || fs::hard_link(shared(paths, dir, digest), own).is_ok()
@@ -82,7 +85,7 @@ fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<
     replace_with(&own, Readers::Owner, |file| {
         let image = fs::File::open(dir.join(raw_name(dir)))?;
         VerifiedImage::write_checksums(&image, file, background::spend_blocking)?;
-        // Verify the image afterwards, so that damage never gets a valid checksum.
+        // Verify the image's digest after computing its block checksums, so that damaged data never ends up with valid checksums.
         repair(paths, bases, dir, digest)?;
         match image_times(dir) == before {
             true => Ok(()),
@@ -96,7 +99,7 @@ fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<
 
 fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
     let (base, unpacked, stored) = (dir.join(BASE), dir.join(UNPACKED), bases.join(format!("{digest}.img")));
-    // Replicas use direct I/O, so the page cache could hide the damage that they see.
+    // Drop the image from the page cache first. Replicas use direct I/O, so cached pages could hide the damage that they see.
     fadvise(fs::File::open(dir.join(raw_name(dir)))?, 0, None, Advice::DontNeed)?;
     if !has_digest(&base, digest).unwrap_or(false) {
         if !has_digest(&stored, digest).unwrap_or(false) {

@@ -53,8 +53,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Time allowed until the process listens.
 const UP_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a node needs for replicas in the platform's format. The default can control running ones, but start
-/// none.
+/// What a node needs to run replicas in the platform's format. The `Default` value can control running
+/// replicas, but cannot start any.
 #[derive(Clone, Default)]
 pub struct Native {
     /// The executable that is started as a replica's process.
@@ -149,7 +149,8 @@ pub(crate) fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Re
 }
 
 impl Copies {
-    /// Creates and opens an empty [`UNFINISHED`] file in `place`, in the ordered format. The image is linked already.
+    /// Creates and opens an empty [`UNFINISHED`] file in the directory `place`, in the requested format. The
+    /// base image must already be linked.
     pub(crate) async fn create_store(
         &self,
         order: &EnsureReplica,
@@ -169,7 +170,7 @@ impl Copies {
         let mut header =
             Header::new(size_bytes, image.as_ref().map_or(0, |it| it.length()), cipher.as_deref());
         header.scrub.ended_at = now_s();
-        // Pick a generation far from that of any other file that the replica has had.
+        // Start at a random generation, so that this file cannot be mistaken for another file that the replica has had.
         header.generation = RandomState::new().hash_one(size_bytes) >> 1;
         Store::create(&*disk, header).await?;
         Store::open(disk, image, cipher).await
@@ -181,7 +182,8 @@ impl Copies {
         let file = paths.copy(volume, order.epoch).join(FILE);
         let header = header_of(&file)?;
         let key = self.native.key(order, format_of(&header))?;
-        // An administrator has accepted a truncated file. The blocks that it lacks do not match their checksums.
+        // Extend a truncated file, which gets this far only if an administrator has accepted it. Its missing
+        // blocks then fail their checksums.
         if fs::metadata(&file)?.len() < header.file_bytes() {
             fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
         }
@@ -216,7 +218,7 @@ impl Copies {
         opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
     }
 
-    /// Starts the check and the conversion that the order wants, and cancels a conversion that it does not want.
+    /// Starts the scrub and the format conversion that `order` requests, and cancels a conversion that it does not request.
     pub(crate) async fn follow_storage_order(&self, order: &EnsureReplica) -> io::Result<()> {
         let status = status(&self.paths, order.volume);
         if status.is_some_and(|status| status.check < order.storage.check) {

@@ -22,9 +22,9 @@ pub(super) struct Source<'a> {
     /// Contents of the source's pid file. The process must stay the same, because another one would not know
     /// which blocks have changed.
     process: Vec<u8>,
-    /// The number of rounds that have started.
+    /// The number of conversion rounds started. Each round after the first copies what changed during the previous one.
     rounds: u64,
-    /// The blocks that the first round copies.
+    /// Selects the blocks for the conversion's initial full copy.
     pub(super) first_round: map::Selection<'static>,
 }
 
@@ -47,14 +47,14 @@ impl<'a> Source<'a> {
         self.rounds == 1
     }
 
-    /// Must be called under the replica's lock.
+    /// Fails if the replica's process has been restarted. The caller holds the replica's lock.
     pub(super) fn verify(&self) -> io::Result<()> {
         let is_same = Self::new(self.paths, self.volume)?.process == self.process;
         if is_same { Ok(()) } else { Err(io::Error::other("the replica's process was restarted")) }
     }
 
-    /// Ends the current round of tracking, and starts the next one without a gap. The caller holds the
-    /// replica's lock.
+    /// Starts the next conversion round with a new set of changed blocks, without missing a write in between.
+    /// The caller holds the replica's lock.
     pub(super) async fn next_round(&mut self) -> io::Result<()> {
         self.verify()?;
         let round = self.rounds;

@@ -8,13 +8,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::{Kind, Reply, Request, client};
 use crate::core::{BLOCK_BYTES, Blocks, Range};
 
-/// Suffix for the name of a head's export. A qcow2 replica has no such export, nor has one whose files were
-/// copied.
+/// Suffix that a head adds to its export name to compare replicas by checksum. A qcow2 replica has no such
+/// export, nor has a replica whose files were copied, as by a restore.
 pub const COMPARED: &str = "/compared";
-/// Maximum count of numbers in one reply.
+/// Maximum number of 64-bit values (digests or offsets) in one reply.
 pub const NUMBERS_MAX: u32 = 1024;
 
-/// The numbers in a reply.
+/// Decodes a reply into its 64-bit values.
 pub fn numbers(bytes: &[u8]) -> Vec<u64> {
     bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect()
 }

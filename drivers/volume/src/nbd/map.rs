@@ -14,7 +14,7 @@ pub const DATA: u16 = 1;
 pub const HOLE: u16 = 2;
 pub const BLOCK_STATUS: u16 = 5;
 pub const IS_ERROR: u16 = 1 << 15;
-/// Size of one query. A replica answers for only part of it if it has much to report.
+/// Length of the range in one block status query. A replica may answer for only part of it if there are many extents.
 const ASKED_BYTES: u64 = 1 << 30;
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
 /// The flag of `base:allocation` for an extent that reads as zeros.

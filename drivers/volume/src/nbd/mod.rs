@@ -66,19 +66,21 @@ pub enum Kind {
     Expect = 0x5305,
     /// The offsets of the regions from `from` on that have unverified blocks, padded with `u64::MAX`.
     UnverifiedRegions = 0x5306,
-    /// See [`scp_store::Store::entries`].
+    /// Requests the checksum entries of the blocks from `from` on. See [`scp_store::Store::entries`].
     Entries = 0x5307,
-    /// Like a write: see [`scp_store::Store::replace`].
+    /// Overwrites a block only if a crash has left it unverified or lost. Encoded like a write. See
+    /// [`scp_store::Store::replace`].
     Replace = 0x5308,
-    /// Like a trim: see [`scp_store::Store::accept`].
+    /// Accepts a range's unverified blocks as valid. Encoded like a trim. See [`scp_store::Store::accept`].
     Accept = 0x5309,
-    /// The request has the numbers of a record: see [`scp_store::Store::record_witnesses`].
+    /// Stores which other replicas may correct the unverified blocks. The payload is the witness record. See
+    /// [`scp_store::Store::record_witnesses`].
     RecordWitnesses = 0x530a,
     /// The digests of the segments of region `from`: see [`scp_store::Snapshot::segment_digests`].
     SegmentDigests = 0x530b,
     /// The digests of a durable snapshot's chunks, from number `from` on: see [`scp_store::Store::chunk_digests`].
     SnapshotChunks = 0x530c,
-    /// Requests the chunk digests of the current contents of the snapshot's replica.
+    /// Like `SnapshotChunks`, but for the replica's current contents instead of the snapshot's.
     PresentChunks = 0x530d,
     /// The free space on the disk of a durable snapshot's replica.
     FreeBytes = 0x530e,
@@ -90,7 +92,8 @@ impl Kind {
         matches!(self, Self::Write | Self::Expect | Self::Replace | Self::RecordWitnesses)
     }
 
-    /// The bytes whose blocks must be read for a request with this range: a write needs those that it covers only in part.
+    /// Returns the parts of `range` whose existing blocks this kind of request must read. A write reads only
+    /// the blocks that it covers in part.
     pub fn needs(self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let changes = matches!(self, Self::Write | Self::Zero | Self::Trim);
         let edges = [range.start, range.end].into_iter();
@@ -98,7 +101,7 @@ impl Kind {
         (self == Self::Read).then_some(range).into_iter().chain(edges.map(|edge| edge - 1..edge))
     }
 
-    /// Whether the request only describes a replica. That can take long, and fencing need not wait for it.
+    /// Whether the request only queries a replica's metadata. Such a request can take long, and fencing need not wait for it.
     pub fn is_query(self) -> bool {
         matches!(
             self,

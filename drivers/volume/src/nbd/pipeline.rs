@@ -80,7 +80,8 @@ impl Drop for Pipeline {
     }
 }
 
-/// Records the failure before it drops the calls, which wakes their callers.
+/// Drives the connection. On failure it records the error before dropping the pending calls, so that their
+/// callers find the error when they wake.
 async fn run(stream: impl Stream, mut queue: mpsc::Receiver<Call>, failure: Arc<OnceLock<io::Error>>) {
     let ((from, to), sent) = (tokio::io::split(stream), Mutex::new(HashMap::new()));
     let ended = tokio::select! {
@@ -122,7 +123,7 @@ async fn receive(mut from: impl AsyncRead + Unpin, sent: &Mutex<HashMap<u64, Sen
             }
             (call.request, std::mem::take(&mut call.assembly).finish()?)
         };
-        // The numbers of the platform's own queries follow a simple reply.
+        // For the platform's own query commands, the result follows the simple reply's header as 64-bit numbers.
         if request.kind.is_query() {
             let mut numbers = vec![0_u8; request.bytes as usize];
             from.read_exact(&mut numbers).await?;

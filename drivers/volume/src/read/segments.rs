@@ -17,7 +17,8 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// Binds a replica's digest to the lineage and to the length of its range. Only 0 yields 0.
+    /// Hashes a replica's digest together with this lineage and the length of the digest's range. The result
+    /// is 0, which denotes a hole, only if `digest` is 0.
     pub(super) fn bind(&self, digest: u64, length: u64) -> u64 {
         if digest == 0 {
             return 0;

@@ -79,7 +79,7 @@ impl SnapshotDirectory for Directory {
             let _ = fs::remove_file(&path);
         });
         Box::pin(async move {
-            // Wait for the removal only if writes may need the space, because they are blocked meanwhile.
+            // Writes are blocked while we wait, so wait for the removal only if they may need the freed space.
             if is_urgent {
                 let _ = removed.await;
             }

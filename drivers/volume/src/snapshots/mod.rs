@@ -59,7 +59,7 @@ pub struct Revert {
     pub id: u128,
     /// The head's epoch. The head is on this node, and has no guest.
     pub head: Epoch,
-    /// A revision of the volume at which `from` is current.
+    /// A revision of the volume's configuration in which the replica `from` is in sync.
     pub revision: u64,
     pub from: Peer,
 }
@@ -77,7 +77,8 @@ pub struct Destination {
     pub free_bytes: u64,
 }
 
-/// One entry for each id. A damaged snapshot is listed as such until its replacement is complete.
+/// Lists the snapshots with one entry per id. A damaged snapshot is listed as damaged until its replacement
+/// has been received completely.
 pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
     snapshots.sort_by_key(|it| (it.spec.id, !it.is_complete));
     snapshots.dedup_by_key(|it| it.spec.id);

@@ -21,7 +21,7 @@ use crate::{
     nbd::pipeline::REPLY_TIMEOUT,
 };
 
-/// The name of a snapshot's export, before its id.
+/// Prefix of a snapshot's NBD export name, followed by the snapshot's id.
 pub(crate) const EXPORT: &str = "snapshot/";
 /// Maximum size of a response, which has at most one error message.
 const ANSWER_BYTES_MAX: u64 = 1024;
@@ -89,7 +89,8 @@ async fn lock(paths: &Paths, volume: ResourceId) -> io::Result<Turn> {
 }
 
 pub(crate) async fn take(paths: &Paths, volume: ResourceId, tag: SnapshotTag) -> io::Result<()> {
-    // Older processes lack this request, and the next one refuses an unsettled replica.
+    // Wait for unverified blocks to be resolved. Ignore errors: older replica processes do not know this
+    // request, and `TakeSnapshot` checks the condition again.
     let _ = native::request(paths, volume, Request::AwaitSettled(HOLD_MAX / 2)).await;
     let _turn = lock(paths, volume).await?;
     native::request(paths, volume, Request::TakeSnapshot(tag)).await

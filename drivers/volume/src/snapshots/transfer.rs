@@ -29,8 +29,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Reads the run from the source. `size_bytes` is the destination's size. Chunks beyond the snapshot's
-    /// end are zeros.
+    /// Reads these chunks from the source snapshot. `size_bytes` is the destination's size. Chunks beyond the
+    /// snapshot's end are zeros.
     async fn read(&self, source: &FrozenVolume, size_bytes: u64) -> io::Result<Bytes> {
         let offset = self.chunks.start * CHUNK_BYTES;
         let length = (self.chunks.end * CHUNK_BYTES).min(size_bytes) - offset;
@@ -65,8 +65,8 @@ async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::
     Ok(runs)
 }
 
-/// Gives a replica the snapshot, while its head may write. An error of `may_continue` ends the transfer. After a failure,
-/// [`Replica::retain_snapshots`] frees what was received.
+/// Copies a snapshot into a replica, whose head may keep writing. An error from `may_continue` aborts the
+/// transfer. After a failure, [`Replica::retain_snapshots`] frees what was received.
 pub(crate) async fn receive(
     replica: &Replica,
     tag: SnapshotTag,
@@ -204,8 +204,8 @@ async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Interrupted, "the volume's replicas changed during the revert"))
 }
 
-/// Checks the free space, because a replica without any would discard the snapshot in the middle of the
-/// revert. A chunk may need space in both of its files.
+/// Checks the free space, because a replica that runs out would discard the snapshot in the middle of the
+/// revert. Each chunk may need space twice: in the data file and in the snapshot file.
 async fn ensure_space(source: &FrozenVolume, runs: &[Run]) -> io::Result<()> {
     let free = source.digests(Kind::FreeBytes, 0, 1).await?[0];
     let needed: u64 = runs.iter().map(|run| 2 * (run.chunks.end - run.chunks.start) * CHUNK_BYTES).sum();

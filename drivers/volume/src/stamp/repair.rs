@@ -17,8 +17,8 @@ use crate::{
     sealed::{self, Found},
 };
 
-/// How far a rebuilt header's generation is ahead of its stamp. Decades of scrubs could not have advanced the
-/// lost header that far.
+/// A rebuilt header gets the stamp's generation plus this, so that it exceeds the lost header's. Even decades
+/// of scrubs could not have advanced that one so far.
 const GENERATION_LEAD: u64 = 1 << 28;
 
 /// Makes the next check read the small files in a replica's directory from the disk.
@@ -29,8 +29,8 @@ pub(crate) fn drop_cached(dir: &Path) {
 }
 
 impl ReplicaFiles {
-    /// Rebuilds a damaged stamp. A running daemon vouches for its mark. Otherwise the replica gets the
-    /// required mark, and yields to any intact replica.
+    /// Rebuilds a damaged stamp. If a daemon is running with a trusted file, its mark (last numbered flush) is used. Otherwise
+    /// the mark defaults to `required`, and the stamp is flagged as doubtful, so that any intact replica is preferred.
     pub(crate) fn repair_stamp(&self, required: Option<Mark>) -> io::Result<()> {
         let (path, disk) = (self.stamp_path(), file_in(&self.dir));
         if !matches!(find_stamp(&path)?, Found::Damaged)
@@ -52,7 +52,8 @@ impl ReplicaFiles {
         if is_vouched_for { super::write_stamp(&path, &disk, mark) } else { Ok(()) }
     }
 
-    /// Adds checksums to the files of an earlier release, and replaces a damaged record of the image. The daemon runs.
+    /// Adds checksums to the metadata files that an earlier release wrote, and replaces a damaged record of
+    /// the base image's length. Called while the daemon is running.
     pub(crate) fn seal_files(&self) -> io::Result<()> {
         if matches!(find_stamp(&self.stamp_path())?, Found::Unsealed(_)) {
             self.renew()?;
@@ -107,7 +108,7 @@ impl ReplicaFiles {
             [native::UNPACKED, BASE].into_iter().find_map(|name| fs::metadata(self.dir.join(name)).ok());
         let image_bytes = stamp.image_bytes.or(image.map(|image| image.len())).or(self.base_length()?);
         tracing::warn!(path = %path.display(), "a replica's header is damaged, and is rebuilt");
-        // Without its old header, nothing proves that the file is current, so it yields to any intact replica.
+        // Without its old header, the file could be outdated. Flag it as doubtful, so that any intact replica is preferred.
         overwrite(&self.stamp_path(), &Stamp { is_doubtful: true, ..stamp })?;
         remains.write_header(image_bytes.unwrap_or(0), key, generation + GENERATION_LEAD)
     }

@@ -20,8 +20,8 @@ use crate::{
 const NEXT: &str = "stamp.next";
 
 impl ReplicaFiles {
-    /// Prepares the switch, once the converted file is durable and has all writes of the old one, whose
-    /// process still runs.
+    /// Prepares the switch to the converted file. That file must be durable and have all writes of the old
+    /// one, and the old file's process must still be running.
     pub(crate) fn prepare_switch(&self) -> io::Result<()> {
         let place = place::dir_of_file(&self.dir);
         write_stamp(&place.join(NEXT), &place.join(UNFINISHED), self.proof()?.mark)
@@ -34,7 +34,8 @@ impl ReplicaFiles {
         self.finish_switch()
     }
 
-    /// Completes a switch that has renamed its file, and otherwise deletes what a conversion has left.
+    /// Completes an interrupted switch to the converted file, if that was already renamed into place.
+    /// Otherwise deletes the conversion's leftovers.
     pub(crate) fn finish_switch(&self) -> io::Result<()> {
         let place = place::dir_of_file(&self.dir);
         let (file, next) = (place.join(FILE), read_stamp(&place.join(NEXT))?);
@@ -48,7 +49,8 @@ impl ReplicaFiles {
                 ignore_missing(fs::remove_file(old))?;
             }
         }
-        // Remove `stamp.next` durably: it would set the mark back, or match a later file with the same inode.
+        // Remove `stamp.next` durably. If it reappeared after a crash, it would set the stored flush number
+        // back, or match a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
             sync_dir(&place)?;
         }

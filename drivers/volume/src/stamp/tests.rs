@@ -23,7 +23,8 @@ struct Server {
 }
 
 impl Server {
-    /// Creates a replica with marks 1 and 2, and a backup from between them. The daemon is down.
+    /// Creates a replica that has stored marks (numbered flushes) 1 and 2, and a backup taken between the
+    /// two. The daemon is stopped.
     async fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
@@ -77,7 +78,7 @@ impl Server {
         process::kill(&self.files.running.join("copy.pid")).await.expect("the daemon ends");
     }
 
-    /// `$D` is the replica's directory.
+    /// Runs a shell script, in which `$D` is the replica's directory.
     fn shell(&self, script: &str) {
         let mut shell = Command::new("sh");
         let done =
@@ -154,7 +155,7 @@ async fn a_file_that_was_changed_in_place_under_its_daemon_is_not_served_again()
         server.files.store(mark(3)).expect("readers are no damage");
         server.shell(damage);
         assert!(server.files.store(mark(4)).is_err(), "{damage}");
-        // The finding survives the daemon, as it would a power cut.
+        // The defect is still reported after the daemon has stopped, as it would be after a power cut.
         server.stop().await;
         assert_eq!(server.start(Some(mark(3))).await, Err(Defect::Overwritten), "{damage}");
         assert_eq!(server.start_with(Some(mark(3)), Some(9)).await.map(|it| it.trust), Ok(Trust::Accepted));

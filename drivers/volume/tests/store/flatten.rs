@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 
 use crate::{Server, VOLUME, eventually, order};
 
-/// Starts a replica on an image of fives that has its true digest.
+/// Starts a replica on a base image that is filled with the byte 5, and whose digest is correct.
 async fn clone_on(server: &Server) -> EnsureReplica {
     let image = vec![5; 1 << 20];
     let digest = Digest(Sha256::digest(&image).into());
@@ -93,7 +93,7 @@ async fn flattening_reports_its_progress_until_it_is_cancelled() {
     let server = Server::new(ReplicaFormat::Plain);
     let order = clone_on(&server).await;
     let (store, storage) = (server.store(), StorageOrder { converts: true, flattens: true, ..order.storage });
-    // A frozen replica is copied, but not switched.
+    // Freeze the replica, so that the conversion copies all data but cannot switch to the new file.
     store.freeze(VOLUME).await.expect("it is frozen");
     store.ensure(&EnsureReplica { storage, ..order.clone() }).await.expect("the conversion starts");
     let percent = || store.facts(VOLUME, &[].into()).expect("facts")[0].file.storage.converted_percent;

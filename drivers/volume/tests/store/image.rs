@@ -22,7 +22,8 @@ impl Server {
         self.store().facts(VOLUME, &[].into()).expect("facts")[0].file.storage
     }
 
-    /// Starts a clone of fives that end within a block. The file `intact` is a copy of its image.
+    /// Starts a clone of an image that is filled with the byte 5, and ends in the middle of a block. The file
+    /// `intact` is a copy of that image.
     async fn start_clone(&self, format: ImageFormat) -> (EnsureReplica, Digest) {
         let word = if format == ImageFormat::Qcow2 { "qcow2" } else { "raw" };
         self.shell(&format!("truncate -s 1023K $IMAGE; qemu-img convert -f raw -O {word} $IMAGE intact"));

@@ -38,7 +38,7 @@ fn head(epoch: u64) -> Serves {
     Serves { epoch: Epoch(epoch), node: NodeId(1) }
 }
 
-/// A replica of 8 MiB whose first MiB is an image of fives.
+/// Builds the op for a replica of 8 MiB, whose first MiB comes from a base image filled with the byte 5.
 fn order(epoch: u64, head_epoch: u64) -> EnsureReplica {
     EnsureReplica {
         volume: VOLUME,
@@ -71,7 +71,7 @@ impl Server {
         store::open_with(self.paths.clone(), self.dir.0.path().to_owned(), native)
     }
 
-    /// The order for this server's format.
+    /// Fills in the op's settings for this server's replica format.
     fn complete(&self, order: EnsureReplica) -> EnsureReplica {
         let key = KeyName { project: ProjectId::from_u128(1), resource: VOLUME };
         let key = (self.format == ReplicaFormat::Encrypted).then_some(key);
@@ -175,7 +175,8 @@ async fn a_truncated_image_is_never_read(server: &Server) {
         .open(&image)
         .and_then(|file| file.set_len(4096))
         .expect("it is truncated");
-    // In sync, and then stale: the replica is discarded, and cannot be recreated yet.
+    // With a truncated image, the replica is not served, whether it is in sync or stale. A stale one is
+    // discarded, and cannot be recreated until the image is fetched again.
     for required in [idle.required, None] {
         let _ = server.ensure(EnsureReplica { required, ..order(3, 5) }).await;
         assert!(!server.as_head(5, "read -P 0 8k 4k"));
@@ -196,7 +197,7 @@ async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(serve
     assert!(server.as_head(5, "write -z -u 0 8M") && server.as_head(5, "write -P 2 3M 1M"));
     let mut differences = allocation().await.differences(&stale);
     let mib = std::iter::from_fn(|| differences.take_first(8 << 20)).map(|it| [it.from >> 20, it.to >> 20]);
-    // The image, the new data, and the old data.
+    // The differing ranges, in MiB, are those of the base image, the new data and the old data.
     assert_eq!(mib.collect::<Vec<_>>(), [[0, 1], [3, 4], [6, 7]]);
 }
 

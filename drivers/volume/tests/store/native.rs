@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 use crate::{IMAGE, PROGRAM, Server, VOLUME, eventually, order};
 
 impl Server {
-    /// `$D` is the replica's directory.
+    /// Runs a shell script, in which `$D` is the replica's directory.
     pub fn shell(&self, script: &str) {
         let mut shell = Command::new("sh");
         shell
@@ -51,7 +51,7 @@ async fn a_restored_or_damaged_file_is_not_served_and_starts_empty_once_stale() 
         server.ensure(order(3, 5)).await.expect("a replica");
         server.shell("cp $D/disk.raw earlier");
         assert!(server.as_head(5, "write -P 1 0 1M"));
-        // Growth renews the stamp, as a head's mark does.
+        // Grow the replica to get its stamp file rewritten, which a head's numbered flush would normally do.
         server.ensure(EnsureReplica { size_mib: 9, ..order(3, 5) }).await.expect("a larger one");
         server.shell("truncate -r $D/disk.raw earlier");
         server.kill().await;
@@ -87,7 +87,7 @@ async fn a_bad_sector_in_any_metadata_of_the_only_replica_is_repaired() {
         let mut order = EnsureReplica { key, required: Some(Mark::UNMARKED), ..server.complete(order(3, 5)) };
         server.ensure(EnsureReplica { required: None, ..order.clone() }).await.expect("a replica");
         assert!(server.as_head(5, "write -P 1 0 64k"));
-        // A check waits for a verdict on the image.
+        // Have the base image verified first, because a check of the replica waits for that result.
         server.maintain_image(IMAGE, ImageNeed::Checksums).expect_err("its digest is made up");
         for (release, is_running) in [("true", true), ("true", false), (as_of_0_3, false)] {
             for (file, sector) in places {

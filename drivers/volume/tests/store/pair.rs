@@ -23,7 +23,7 @@ pub struct Node {
     pub driver: Arc<Volumes>,
 }
 
-/// `program` can be a head, a gateway and a replica's process.
+/// Creates two nodes. `program` is the executable that they start as a head, a gateway or a replica's process.
 pub fn nodes(dir: &Path, program: &Path) -> Result<[Node; 2], Box<dyn Error>> {
     let now = Timestamp(UNIX_EPOCH.elapsed()?.as_millis().try_into()?);
     let authority = Authority::create(CityId::from_u128(1), &"pair".parse()?, now)?;

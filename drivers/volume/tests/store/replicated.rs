@@ -206,7 +206,7 @@ impl Mirror {
         self.nodes[node].config.paths.copy(VOLUME, EPOCH).join("disk.raw")
     }
 
-    /// The mark that a replica has stored.
+    /// The last mark (flush number) that a replica has stored.
     fn mark(&self, node: usize) -> Option<Mark> {
         let stamp = fs::read(self.path(node).with_file_name("stamp")).expect("a stamp");
         let stamp: serde_json::Value = serde_json::from_slice(&stamp).ok()?;
@@ -233,7 +233,8 @@ impl Mirror {
 #[tokio::test]
 async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_replica() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
-    // The handover resends recent writes, which would undo a flip.
+    // Wait until the replica has moved into the head's process. That move resends recent writes, which would
+    // overwrite a flipped bit.
     mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 2M"]));
     mirror.flip(0, 5000);
@@ -323,7 +324,7 @@ async fn a_replica_that_returns_late_from_a_power_cut_corrects_damage_and_undoes
     mirror.write_and_cut_power().await;
     [100, 5000, 9000].into_iter().for_each(|offset| mirror.flip(0, offset));
     assert_eq!(mirror.open_after_crash(&[0]).await, 1);
-    // Nothing can correct the third block now, so what the guest has read must stay.
+    // The guest reads the flipped bit in the third block while the intact replica is down. Once read, that value must not change.
     let seen = "read -P 0 -s 808 -l 1 8k 4k";
     assert!(mirror.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", seen]));
     mirror.order_replica(1, StorageOrder::default()).await;
@@ -373,7 +374,7 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     {
         mirror.order_replica(node, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
         loop {
-            // The guest blocks this thread, on which the conversion is started.
+            // Yield so that the conversion's task can start, because the guest's commands block this thread.
             tokio::task::yield_now().await;
             let file = mirror.file(node).await;
             if file.storage.format == Some(format) && !file.is_converting {
@@ -407,14 +408,15 @@ async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
     mirror.next_head().await;
     assert!(mirror.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
 
-    // If only the other replica stored the last mark, this one would need a resync. A fenced replica stores no more marks.
+    // Fence replica 1, so that it stores no more marks (flush numbers), and wait for replica 0 to catch up.
+    // If replica 0 were behind at the crash, it would need a resync.
     mirror.order_replica_for(1, Epoch(mirror.head.epoch.0 + 1), StorageOrder::default()).await;
     eventually(async || mirror.mark(0) >= mirror.mark(1)).await;
     process::kill(&paths.head_pid(VOLUME)).await.expect("the head crashes");
     mirror.next_head().await;
     assert!(mirror.guest(&["read -P 2 0 4k", "read -P 1 4k 4k"]));
 
-    // Only the replica in the head's own process is given to a later head.
+    // Assign only the replica inside the head's own process to a later head, which fences the current head there.
     mirror.order_replica_for(0, Epoch(9), StorageOrder::default()).await;
     let qemu_io = |command: &str, export: &str, socket: PathBuf| {
         let mut qemu_io = Command::new("qemu-io");

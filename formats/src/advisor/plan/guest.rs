@@ -36,7 +36,7 @@ pub(super) fn port(analysis: &Analysis) -> u16 {
     if matches!(runtime(analysis), Some(Runtime::Php | Runtime::Static)) { 80 } else { 8080 }
 }
 
-/// The engine that runs in the VM itself.
+/// The database engine to install in the VM itself, if any.
 pub(super) fn local_engine(analysis: &Analysis) -> Option<Engine> {
     analysis.database.as_ref()?.engine.filter(|_| analysis.path == MigrationPath::Iaas)
 }
@@ -86,7 +86,7 @@ fn start_services(analysis: &Analysis) -> String {
     let service = |package: &str| match package {
         "mariadb-server" => Some("systemctl enable --now mariadb\n".to_owned()),
         "postgresql" | "cron" => Some(format!("systemctl enable --now {package}\n")),
-        // Only enable these. They are started once the application is installed.
+        // Enable the web servers without starting them. They are started once the application is installed.
         "apache2" | "tomcat10" => Some(format!("systemctl enable {package}\n")),
         _ => None,
     };
@@ -98,7 +98,7 @@ fn as_application(command: &str) -> String {
     format!("run-application {}\n", quoted(command))
 }
 
-/// The rest of `install-application`, and the files that it relies on.
+/// Returns the part of the script `install-application` that sets up the application's server, and the files that it relies on.
 fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
     let settings = &analysis.settings;
     let variables = "[Service]\nEnvironmentFile=/etc/app.env\n".to_owned();

@@ -2,7 +2,8 @@
 
 use scp_model::database::Engine;
 
-/// File that holds the login. It is written last, so it also marks the database as complete.
+/// File that holds the database credentials. It is written last, so its existence also shows that the
+/// database is completely loaded.
 pub(super) const LOGIN_FILE: &str = "/etc/app-database.env";
 
 /// Shell function that unpacks a dump. `zstd` also reads gzip and xz, and passes plain text through.
@@ -15,8 +16,8 @@ const UNPACK: &str = r#"unpack() {
 }
 "#;
 
-/// Script that loads a MySQL dump. A dump can name its own database, so the login is given whichever database
-/// has tables afterwards.
+/// Script that loads a MySQL dump. A dump can create a database under its own name, so the application's
+/// credentials point to whichever database has tables afterwards.
 const MYSQL: &str = r#"sql() { mariadb --default-character-set=utf8mb4 --max-allowed-packet=1G --batch --skip-column-names "$@"; }
 discard() { sql -e "DROP DATABASE $name"; }
 if [ -z "$(sql -e "SELECT 1 FROM information_schema.schemata WHERE schema_name = '$name'")" ]; then

@@ -21,8 +21,8 @@ const REMOVED_IN_8: &str = "each|create_function|get_magic_quotes_(?:gpc|runtime
     restore_include_path|convert_cyr_string|hebrevc";
 /// A version test within this many bytes before a construct is assumed to guard it.
 const GUARD_BYTES: usize = 400;
-/// A package needs PHP 5 if more than one in this many files uses removed constructs. Fewer are more likely
-/// dead code than fatal.
+/// A package needs PHP 5 if more than one in this many files uses removed constructs. Rarer uses are probably
+/// dead code.
 const FILES_FOR_EACH_LEFTOVER: usize = 20;
 
 static CLASS: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i-u)\b(?:class|trait)\s+(\w+)[\w\s\\,]*\{"));

@@ -68,7 +68,8 @@ impl FileReader {
         Self { backups, jobs, places: Semaphore::new(JOBS_MAX) }
     }
 
-    /// Returns the encoded frames. The caller has authorized the request.
+    /// Starts reading files from a backup, and returns the stream of encoded response frames. The caller has
+    /// authorized the request.
     pub fn open(self: Arc<Self>, request: FilesRequest) -> DuplexStream {
         let (output, stream) = tokio::io::duplex(BUFFER_BYTES);
         let (frames, queued) = mpsc::channel::<Frame>(1);
@@ -81,7 +82,7 @@ impl FileReader {
         stream
     }
 
-    /// Returns the last record.
+    /// Reads the requested files and sends them to `frames`. Returns the final record of the response, which the caller sends.
     async fn read(&self, request: &FilesRequest, frames: &mpsc::Sender<Frame>) -> Result<FileRecord> {
         let jobs = self.jobs.as_ref().context("this server runs no jobs")?;
         if self.places.available_permits() == 0 {
@@ -123,7 +124,7 @@ impl FileReader {
         for group in request.volumes.chunk_by(same_snapshot) {
             let backup = open.connection.run(reader.open(group[0].snapshot)).await?;
             for volume in group {
-                // A disk that was never placed has no data in the backup.
+                // Skip a disk that was never placed on a server: it has no data in the backup.
                 let Some(map) = backup.manifest().volumes.get(&volume.id) else { continue };
                 disks.push(Disk {
                     volume: volume.id,
@@ -141,7 +142,7 @@ fn same_snapshot(one: &VolumeInBackup, other: &VolumeInBackup) -> bool {
     one.snapshot == other.snapshot
 }
 
-/// Uses the mounts that the application had at the time of the backup.
+/// Determines an application's shares from the mounts that it had at the time of the backup.
 fn shares_of_app(request: &FilesRequest, settings: &[u8]) -> Result<Shares> {
     // Drop the parser's error, because it could quote a secret.
     let settings: SavedSettings =

@@ -1,4 +1,4 @@
-//! One backup of a vault: adds the target if it is missing, follows its run, and counts the result.
+//! One backup of a vault: adds the target if it is missing, waits for the target's backup run, and records the result.
 
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ impl Run {
         }
         let state = self.state();
         for lost in state.skipped_by_backups(&name, self.now()) {
-            // Do not report lost images: a vault's generation has none, so a city restored from one can never
-            // get them back.
+            // Do not report lost images. Vault backups from release 0.3 contain no images, so a city restored
+            // from one can never get them back.
             if !matches!(lost, Subject::Image(_)) {
                 let why = format!(
                     "it is lost. Delete it, or restore it: scpctl backup vault restore {partner} --wait"
@@ -91,7 +91,7 @@ impl Run {
                 .map_err(failed)?,
             retention: vault.settings.applied_to(&TargetSettings::default()).retention,
         };
-        // This loop ends, because the test has a time limit.
+        // This loop ends, because the test of the target's location has a time limit.
         let found = loop {
             if let Some(outcome) = self.backups.test(&test).await {
                 break outcome.map_err(failed)?;

@@ -52,18 +52,19 @@ use scp_model::{Kind, Name, ResourceId, ResourceKey};
 use crate::{cities::Cities, proposer::Proposer, services::Service, wire};
 
 const PATH: &str = "/vault";
-/// Maximum message size: enough for a piece, or for the listing of 100,000 objects.
+/// Maximum message size: enough for one piece of backup data, or for the listing of 100,000 objects.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Timeout for an entire request with its reply. The link has a shorter limit for the start of the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval of expiry in hosted backup targets. It is long, because expiry examines every hidden file.
+/// Interval at which expired files are removed from the backups that this city stores for partners. It is
+/// long, because each pass examines every file that is deleted but still retained.
 const TARGET_EXPIRY_INTERVAL_MS: u64 = 10 * 60 * 1000;
 /// Texts of temporary failures. The city that owns the vault recognises them by this exact wording.
 const NO_QUORUM: &str = "it has no quorum";
 const HOST_UNREACHABLE: &str = "the server with the vault does not answer";
 
-/// This node's role in all vaults.
+/// This node's handling of vaults: this city's backups in partner cities, and the partners' backups stored here.
 pub struct Vaults {
     proposer: Proposer,
     cities: Arc<Cities>,
@@ -81,7 +82,7 @@ impl Vaults {
         })
     }
 
-    /// The route for links with other cities.
+    /// The HTTP route that serves partner cities' vault requests.
     pub fn router(self: &Arc<Self>) -> Router {
         let serve =
             async |State(vaults): State<Arc<Self>>, Extension(from): Extension<FromCity>, body: Bytes| {
@@ -180,7 +181,7 @@ impl VaultExpiry {
 
     async fn expire_generations(&self) -> anyhow::Result<()> {
         let (store, now) = (self.0.store.clone(), self.0.proposer.clock.now());
-        // A server that is alone with a wrong clock must remove nothing.
+        // List the expired backups, but remove them only with a quorum: an isolated server may have a wrong clock.
         let listed = store.clone();
         let expired = tokio::task::spawn_blocking(move || listed.expired(now)).await??;
         if expired.is_empty() || self.0.proposer.raft.linearizable().await.is_err() {

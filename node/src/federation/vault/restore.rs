@@ -55,8 +55,8 @@ fn explained(cause: &Cause, error: impl ToString) -> VaultError {
 /// Tolerated skew between the clocks of two cities. If it is larger, the administrator has to pass `--to`.
 const CLOCKS_MS: u64 = 60 * 1000;
 
-/// Rejects a backup that is newer than the state from which this city was restored. That state may have been
-/// chosen to predate an attack, and a restore cannot be repeated.
+/// Rejects a backup that is newer than the state from which this city was restored. That state may have been chosen to
+/// predate an attack, so newer data may be compromised, and a restored object cannot be restored a second time.
 fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), VaultError> {
     let restored = state.events.iter().rev().find_map(|event| match event.kind {
         EventKind::CityBegunAgain { backup_of } => Some((backup_of, event.time)),
@@ -110,7 +110,7 @@ impl Run {
         let stored: BTreeMap<ResourceId, StoredBackup> =
             stored.iter().map(|it| (it.record.object, *it)).collect();
         let (state, choice) = (self.state(), RecoveryChoice { to, from: None });
-        // Databases first: they recover while the volumes are fetched.
+        // Restore databases first, so that they can replay their logs while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(it, _)| it).collect();
         lost.extend(state.each::<Volume>().map(|(it, _)| it));
         lost.retain(|it| is_lost(&state, it.id));
@@ -126,7 +126,8 @@ impl Run {
                 if !is_lost(&self.state(), resource.id) {
                     return Ok(());
                 }
-                // Do not fall back to the vault's generations, which are older than any backup in the target.
+                // If a backup target has the resource, do not fall back to the vault's backups from release
+                // 0.3, which are always older.
                 if is_in_target {
                     return Err(failed("the recovery has not restored it. See why: scpctl restore city"));
                 }
@@ -143,7 +144,8 @@ impl Run {
         recovered.unwrap_or(Ok(()))
     }
 
-    /// Runs the recovery. Returns `None` if no target has a lost volume or database.
+    /// Runs the operation that restores lost data from the backup targets. Returns `None` if no recovery is
+    /// pending and no target has a backup of a lost volume or database.
     async fn recover(&self, choice: &RecoveryChoice) -> Option<Result<(), VaultError>> {
         let state = self.state();
         let has_backup = state
@@ -172,7 +174,8 @@ impl Run {
         Some(self.await_operation(running.id).await)
     }
 
-    /// Starts an operation as this server's root, unless one with this lock is running, and waits for its end.
+    /// Starts an operation as this server's root user, unless an operation with the same `lock` name is
+    /// running, and waits for its end.
     async fn operate(
         &self,
         kind: &str,
@@ -291,7 +294,8 @@ impl Run {
             }
         }
         if outcome.is_ok() {
-            // Without a response, keep the files: the database may have started from them.
+            // If the proposal's outcome is unknown, `?` returns without discarding the fetched files, because
+            // the database may have started from them.
             let report = VaultReport::DatabaseRestored { database: resource.id, secret: fetched.secret };
             outcome = self.propose(report).await?.map_err(failed);
         }

@@ -47,8 +47,8 @@ impl VaultRuns {
     }
 }
 
-/// Whether a backup to the vault is due. A vault also records the runs that its target starts. A rebuilt city
-/// makes no backup before its recovery.
+/// Whether a vault backup is due: by the vault's own schedule, or because its backup target has started a run
+/// whose result the vault must record. A rebuilt city makes no backup until its data is recovered.
 fn is_backup_due(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
     state.backups.lineage.recovery.is_none()
         && (vault.is_backup_due(now) || has_new_turn(state, partner, vault, now))
@@ -83,7 +83,7 @@ impl Service for VaultRuns {
             if self.runs.contains_key(partner) {
                 continue;
             }
-            // After an upgrade, the target is added without waiting for the interval.
+            // A vault from before an upgrade has no backup target yet. Start a run immediately, which adds the target.
             let is_first = lacks_target(&state, partner) && self.tried.insert(partner.clone());
             if is_first || vault.restore_request.is_some() || is_backup_due(&state, partner, vault, now) {
                 let task = tokio::spawn(Run::new(&self.backups, partner).execute());
@@ -112,7 +112,7 @@ impl Service for VaultRuns {
 pub(super) struct Link {
     vaults: Arc<Vaults>,
     pub(super) partner: Name,
-    /// Bytes of the pieces that were fetched.
+    /// Number of bytes downloaded from the vault.
     bytes: Arc<AtomicU64>,
 }
 
@@ -255,7 +255,8 @@ impl Run {
         Ok(())
     }
 
-    /// A session with the key of a volume or database, if its data may pass through this node.
+    /// Opens a vault session with the encryption key of a volume or database. Fails if the residency rules
+    /// forbid its data to pass through this node.
     pub(super) async fn session(&self, key: ResourceKey, until: Timestamp) -> Result<Session, VaultError> {
         let (state, subject) = (self.state(), Subject::Resource(key));
         let here = state.nodes.get(&self.proposer().me());

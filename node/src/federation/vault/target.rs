@@ -14,8 +14,8 @@ use super::{HOST_UNREACHABLE, NO_QUORUM, VaultError, Vaults, failed};
 const UNKNOWN_REQUEST: &str = "payload is malformed";
 
 impl Vaults {
-    /// The storage of a target in a partner city. `forbids` is called before each part is sent, with the project or [`Subject::City`];
-    /// a reason from it fails the upload.
+    /// Returns the storage of a backup target in a partner city. Before each part of an upload, `forbids` is called
+    /// with the project or [`Subject::City`] that owns the data. If it returns a reason, the upload fails.
     pub fn partner_storage(
         self: &Arc<Self>,
         partner: Name,
@@ -47,7 +47,7 @@ impl Partner for TargetLink {
         if let Some(why) = disclosed.iter().find_map(|subject| (self.forbids)(&state, *subject, now)) {
             return Err(failed(why));
         }
-        // The released protocol reports a partner's errors only as text.
+        // Recognise the partner's errors by their text, because the released protocol has no error codes for them.
         self.vaults.ask(&self.partner, &request).await.map_err(|error| match error {
             VaultError::Failed(why) if why.contains(UNKNOWN_REQUEST) => failed(format!(
                 "{} runs release 0.3, which cannot store this release's backups. Ask its administrator to upgrade. Until then, back \

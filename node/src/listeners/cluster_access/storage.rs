@@ -45,7 +45,7 @@ impl Storage for ClusterAccess {
     }
 
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
-        // The chunk list of the largest image is twice the size of a chunk.
+        // The piece may be a chunk or an image's chunk list, which for the largest image is twice the size of a chunk.
         let bytes_max = 2 * CHUNK_BYTES;
         let is_intact = |node: NodeId, bytes: &Bytes| {
             let is_intact = Digest(Sha256::digest(bytes).into()) == piece;

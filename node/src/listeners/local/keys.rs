@@ -44,7 +44,8 @@ pub(super) fn of_backup(
         Some(_) if daemon.member().is_some() => Ok(keys.clone()),
         Some(code) if keys.is_enabled() => {
             open(daemon, keys, code)?;
-            // This code stays in force, even if another one was about to replace it.
+            // Keep the recovery code that opened the backup in force, even if the backup was made while that
+            // code was being replaced.
             let recovery_key = keys.dealing.as_ref().map(|dealing| dealing.recovery_key);
             Ok(Arc::new(CityKeys { recovery_key, ..CityKeys::clone(keys) }))
         }

@@ -41,10 +41,11 @@ use crate::{
     serve,
 };
 
-/// 80 bits cannot be guessed over a network, so there is no lockout that others could trigger.
+/// Length of the one-time setup code. 80 bits cannot be guessed over a network, so wrong attempts need no
+/// lockout, which an attacker could use to block the setup.
 const CODE_BYTES: usize = 10;
 const TICKET_BYTES_MIN: usize = 32;
-/// A request can contain a private key and a CA's chain.
+/// Maximum request size. A request can contain a private key and a CA's chain.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a browser that lost its connection can still read the outcome.
@@ -52,7 +53,7 @@ const OUTCOME_LIFETIME: Duration = Duration::from_secs(3600);
 /// How long `scpctl setup` waits for a new member's certificate.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The listener of an enabled setup.
+/// The HTTPS listener of the browser setup, once `scpctl setup` has enabled it.
 pub(crate) struct SetupListener {
     screen: LocalSetup,
     entered_city: watch::Receiver<()>,
@@ -73,12 +74,12 @@ struct Attempt {
     outcome: Option<Value>,
 }
 
-/// The digest of a code or a ticket.
+/// The digest of the setup code, or of a ticket (the random value with which a browser identifies its attempt).
 #[derive(Clone, Copy)]
 struct Secret([u8; 32]);
 
 impl Secret {
-    /// Case, blanks and dashes do not matter, and 0, 1 and 8 stand for O, I and B.
+    /// Hashes typed input. Case, blanks and dashes are ignored, and 0, 1 and 8 are read as O, I and B.
     fn of(typed: &[u8]) -> Self {
         let letters = typed.iter().filter(|it| it.is_ascii_alphanumeric()).map(|it| match *it {
             b'0' => b'O',
@@ -97,7 +98,7 @@ impl Secret {
 
 /// Implements `scpctl setup`.
 pub(super) async fn enable(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalSetup>, Failure> {
-    // Subscribe before the check, so that a concurrent `init` voids the new code.
+    // Subscribe before checking for a city, so that a concurrent `init` invalidates the new setup code.
     let entered_city = daemon.entered_city.subscribe();
     if daemon.has_city() {
         let screen = setup_actions::console(&daemon, CERTIFICATE_TIMEOUT).await;
@@ -109,7 +110,7 @@ pub(super) async fn enable(State(daemon): State<Arc<Daemon>>) -> Result<Json<Loc
     }
     if let Some(void) = current.take() {
         void.stop.cancel();
-        // The task holds the port, however it ends.
+        // Wait for the old listener's task to release the port. Its result does not matter.
         let _ = void.task.await;
     }
     let listener = listen(daemon.clone(), entered_city).await.map_err(LifeError::from)?;
@@ -163,7 +164,7 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
 
 async fn close_after_use(session: Arc<Session>, stop: CancellationToken) {
     let mut entered_city = session.entered_city.clone();
-    // The session holds the daemon, and thus the sender.
+    // This cannot fail: the session keeps the daemon alive, which owns the channel's sender.
     let _ = entered_city.changed().await;
     let was_used = session.attempt.borrow().is_some();
     if was_used {
@@ -197,7 +198,8 @@ async fn offer(State(session): State<Arc<Session>>, headers: HeaderMap) -> Resul
     session.authenticate(&headers)?;
     let disks = setup_actions::unused_disks(&session.daemon).await;
     let name = session.daemon.config.names.name.clone().or_else(|| host_name().ok()).map(|it| it.to_string());
-    // Each response has a new code, so that another reader of the screen cannot learn the one that the city gets.
+    // Generate a new recovery code for each response, so that someone else who has seen the setup code cannot
+    // fetch the recovery code that the city will use.
     let recovery_code = RecoveryCode::generate().reveal();
     Ok(Json(json!({ "node_name": name, "disks": disks, "recovery_code": recovery_code })))
 }
@@ -215,7 +217,8 @@ async fn start(
     let body = timeout(REQUEST_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await;
     let body = body.map_err(|_| StatusCode::REQUEST_TIMEOUT)?.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?;
     let is_started = session.attempt.send_if_modified(|attempt| {
-        // Another attempt may have succeeded while the body arrived, and its outcome must stay.
+        // Check again: another setup attempt may have succeeded while the request body was read, and its
+        // outcome must not be overwritten.
         let is_free =
             !is_void(&session.entered_city) && attempt.as_ref().is_none_or(|it| it.outcome.is_some());
         if is_free {
@@ -228,7 +231,7 @@ async fn start(
     }
     session.daemon.rebuild_step.send_replace(String::new());
     tokio::spawn(async move {
-        // The inner task turns a panic into an outcome.
+        // Run the setup in a nested task, so that a panic is reported as a failed attempt.
         let result = match tokio::spawn(setup_actions::run(session.daemon.clone(), body)).await {
             Ok(result) => result,
             Err(_) => Err(Failure::from(LifeError::Failed(anyhow!("the setup has crashed")))),

@@ -40,7 +40,8 @@ struct SetupRequest {
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Action {
-    /// The user has typed the password and the recovery code, so a lost response loses neither.
+    /// Creates a city. The user has typed both the password and the recovery code, so neither is lost if the
+    /// response does not arrive.
     Create {
         city: LocalInit,
         recovery_code: String,
@@ -49,12 +50,12 @@ enum Action {
     Restore(LocalRebuild),
 }
 
-/// The contents of the last page.
+/// The result that the browser setup shows on its final page.
 #[derive(Default, Serialize)]
 pub(super) struct Done {
     console: Option<LocalSetup>,
     node_name: String,
-    /// The address and the token for the next server.
+    /// The address and the join token with which another server can join the city.
     join: Option<[String; 2]>,
     recovery_code: Option<String>,
     backup_of: Option<String>,
@@ -72,7 +73,7 @@ impl Done {
     }
 }
 
-/// A server without a volume driver has no disks to offer.
+/// Lists the unused disks that the setup offers to format. Empty on a server without a volume driver.
 pub(super) async fn unused_disks(daemon: &Daemon) -> Vec<v1::Device> {
     let devices = daemon.devices().await.unwrap_or_default();
     devices.into_iter().map(device_view).filter(|it| it.in_use.is_none() && it.disk.is_none()).collect()
@@ -175,7 +176,8 @@ async fn add_disk(client: &Client, node: &str, device: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns a member's console. A new member gets its HTTPS certificate shortly after its start.
+/// Returns the URL and certificate fingerprint of the web console. Waits up to `limit`, because a new member
+/// gets its HTTPS certificate shortly after its start.
 pub(super) async fn console(daemon: &Daemon, limit: Duration) -> Result<LocalSetup> {
     let ready = async {
         loop {

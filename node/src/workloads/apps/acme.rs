@@ -127,7 +127,8 @@ impl AcmeOrders {
         }
         let account = Account::create(&directory).await?;
         let stored = |settings: &AppSettings| {
-            // A CA may accept an external account's key only once, so unrelated changes must not discard the account.
+            // Store the new account unless the settings that define it have changed meanwhile. Unrelated changes must
+            // not discard it, because a CA may accept an external account binding (EAB) key only once.
             let mut settings = settings.clone();
             let current = settings.acme.as_mut().filter(|it| {
                 it.directory == acme.directory
@@ -165,9 +166,9 @@ impl AcmeOrders {
         inspected(&order.finish().await?)
     }
 
-    /// Orders a certificate. Any project can add a route for any free name, so the city's DNS key and its CA
-    /// account are used as proof only for names assigned to the project. Other names must resolve to the
-    /// router.
+    /// Orders a certificate. Any project can add a route for any unused host name, so a route does not show
+    /// ownership. The city's DNS key and CA account therefore validate only names assigned to the project.
+    /// Other names must resolve to the router, for HTTP-01.
     async fn obtain(
         &self,
         acme: &Acme,
@@ -184,8 +185,8 @@ impl AcmeOrders {
         let account = self.account(acme).await?;
         if !is_assigned || acme.dns.is_none() {
             let order = account.order(host).await?;
-            // The CA may have cached an authorization obtained with the city's DNS key. Allow its reuse only
-            // for a renewal.
+            // The CA may have cached an authorization obtained with the city's DNS key, and would then skip
+            // the HTTP-01 challenge for a name not assigned to this project. Allow that only for a renewal.
             let may_borrow_proof = acme.dns.is_some() && order.is_preauthorized();
             ensure!(!may_borrow_proof || is_renewal(&self.0.published.state(), id), refusal);
             return self.by_http(order, id, host).await;

@@ -21,7 +21,8 @@ use super::Applications;
 /// Polling interval. It is short because a rollout waits for each instance's first report.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_AT_REST: Duration = Duration::from_millis(500);
-/// Delay after which a change is sent again, because an older observation may have overwritten it.
+/// Each change of an instance's status is sent to the agent a second time after this delay, because an older
+/// observation may have overwritten the first.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 const EVENTS_MAX: usize = 256;
 const READ_BYTES: usize = 1 << 20;
@@ -70,7 +71,7 @@ impl Applications {
         if let Some(port) = port.filter(|_| fact.run == InstanceRun::Starting)
             && let Err(error) = self.networks_with(port).await?.plug(port).await
         {
-            // Removing the instance is safe: its process waits for the network link, and has not started yet.
+            // Removing the instance interrupts nothing: its program starts only once the network link is connected.
             self.instances.remove(order.key).await?;
             return Err(io::Error::other(error));
         }
@@ -93,7 +94,7 @@ impl Applications {
         tokio::task::spawn_blocking(move || apps.instances.observe()).await.map_err(io::Error::other)?
     }
 
-    /// Sends the changes, until the receiver is gone.
+    /// Polls the instances and sends their status changes to `events`, until the receiver is dropped.
     async fn watch(self: Arc<Self>, events: mpsc::Sender<Fact>) {
         let mut known: BTreeMap<InstanceKey, (InstanceRun, Option<Instant>)> = BTreeMap::new();
         let mut support = self.support();

@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 use super::Applications;
 use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
 
-/// Interval between rounds, which adds to the duration of a failover.
+/// Interval between reconciliations. It is short because it adds to the duration of a failover.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -119,7 +119,7 @@ pub(super) struct MailQueues {
 }
 
 impl MailQueues {
-    /// Returns `None` if the node is locked.
+    /// Returns the key that encrypts an application's mail queue, or `None` if this node lacks the city's secret.
     async fn key(&self, state: &State, name: KeyName) -> Option<Digest> {
         let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.keys.is_enabled()) else {
             return Some(Spool::PUBLIC_KEY);
@@ -171,7 +171,7 @@ impl Service for MailQueues {
     }
 }
 
-/// Delivers mail. Its rounds fail while the queue is stuck, which `status` reports.
+/// Service that delivers mail. It returns an error while the queue is stuck, so that `scpctl status` shows a warning.
 pub(super) struct MailDelivery {
     pub(super) apps: Arc<Applications>,
     pub(super) proposer: Proposer,
@@ -186,8 +186,8 @@ impl MailDelivery {
         for (tried, id) in due.into_iter().enumerate() {
             if let Err(error) = self.deliver(&mut session, id).await {
                 self.defer(id, &format!("{error:#}"));
-                // Fail only if the first mail failed, because some relays limit the number of mails per
-                // connection.
+                // Return an error only if the session's first mail failed. A later failure may just be the
+                // relay's limit of mails per connection.
                 return if tried == 0 { Err(error) } else { Ok(()) };
             }
             if started_at.elapsed() > SESSION_TIME {
@@ -265,8 +265,8 @@ impl Service for MailDelivery {
     /// A generous deadline, because every step of a session has its own timeout.
     const DEADLINE: Duration = Duration::from_secs(3600);
 
-    /// Waits for a current state, because after a restart it may still name a former relay. From then on,
-    /// delivery needs no quorum.
+    /// Waits until the state is up to date, because after a restart it may still name a former mail relay.
+    /// From then on, delivery needs no quorum.
     async fn ready(&mut self) {
         while !freshness::is_caught_up(&self.fresh) {
             tokio::time::sleep(INTERVAL).await;

@@ -41,7 +41,7 @@ const PART_BYTES: usize = 1 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node whose request has failed is avoided for this time, so that a hung disk does not delay every mail.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
-/// Maximum older mails copied per round, so that a backlog does not delay new mail.
+/// Maximum number of older mails copied in one replication pass, so that a backlog does not delay new mail.
 const BACKLOG_MAX: usize = 50;
 /// How long a node must be down before its mail is taken over. A reboot is shorter, and so duplicates no mail.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(3600);
@@ -65,24 +65,25 @@ impl Applications {
     }
 }
 
-/// The queued mails with their sizes. The size changes when a recipient is done.
+/// The queued mails with their file sizes. A mail's size changes when delivery to one of its recipients is finished.
 type Queue = BTreeMap<MailId, u64>;
 
 fn read_queue(spool: &Spool) -> io::Result<Queue> {
     Ok(scan(spool)?.into_iter().map(|id| (id, spool.bytes(id))).collect())
 }
 
-/// Service that replicates mail. A round fails, which `status` reports, if other nodes could hold a mail and none does.
+/// Service that copies each queued mail to a second node. It returns an error, which `scpctl status` shows,
+/// if a mail has no replica although other nodes could store one.
 pub(super) struct MailReplicas {
     apps: Arc<Applications>,
     proposer: Proposer,
     fresh: watch::Receiver<Option<Instant>>,
     listener: Option<UnixListener>,
-    /// Supervisors that wait for the next round.
+    /// Connections of instance supervisors, which wait for the next replication pass before they accept a new mail.
     waiting: Vec<UnixStream>,
-    /// The holder of each mail, and the size of its replica.
+    /// For each mail, the node that stores its replica, and the replica's size.
     holders: BTreeMap<MailId, (NodeId, u64)>,
-    /// The last `RetainMail` of each node, unless a request has followed it.
+    /// The mail ids in the last `RetainMail` request to each node. A node's entry is removed when another mail is copied to it.
     retained: BTreeMap<NodeId, BTreeSet<MailId>>,
     failed_at: BTreeMap<NodeId, Instant>,
     down_since: BTreeMap<NodeId, Instant>,
@@ -128,7 +129,7 @@ impl MailReplicas {
     }
 
     async fn copy(&mut self, id: MailId, node: NodeId) -> Result<()> {
-        // A mail that was delivered meanwhile has no parts.
+        // If the mail was delivered meanwhile, its file is gone. Treat it as empty, so that nothing is sent.
         let file =
             found(self.apps.with_spool(move |spool| spool.read_encrypted(id)).await)?.unwrap_or_default();
         let total = file.len() as u64;
@@ -142,7 +143,7 @@ impl MailReplicas {
         Ok(())
     }
 
-    /// Deletes the replicas of mail that has left the queue, or has another holder.
+    /// Deletes the replicas of mail that has left the queue, or has since been replicated to a different node.
     async fn prune(&mut self, state: &State, queue: &Queue) {
         let peers = self.peers(state);
         self.retained.retain(|node, _| peers.contains(node));
@@ -188,7 +189,8 @@ fn may_hold(state: &State, node: NodeId, app: ResourceId) -> bool {
 impl Service for MailReplicas {
     const NAME: &str = "mail-replicas";
 
-    /// Waits for the current data policies. From then on, only a takeover needs a quorum.
+    /// Waits until the state is up to date, because its data policies decide where mail may be copied. From
+    /// then on, only taking over a lost node's mail needs a quorum.
     async fn ready(&mut self) {
         while !freshness::is_caught_up(&self.fresh) {
             sleep(INTERVAL).await;

@@ -69,7 +69,7 @@ const LINES_SEARCHED: usize = 100_000;
 pub struct Applications {
     instances: Instances,
     shares: Shares,
-    /// The shares that jobs of operations use.
+    /// The shares that sandboxed jobs are using. Each stays mounted while its job holds the `Arc`.
     share_leases: Mutex<Vec<Weak<ResourceId>>>,
     iscsi: IscsiTargets,
     router: Router,
@@ -191,7 +191,7 @@ impl Applications {
         core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
     }
 
-    /// Waits until an instance's port is in this node's networks, and returns them.
+    /// Waits until an instance's network port is configured on this node, and returns the node's `TenantNetworks`.
     async fn networks_with(&self, port: ResourceId) -> io::Result<&TenantNetworks> {
         let networks =
             self.networks.as_deref().ok_or_else(|| io::Error::other("this server has no tenant networks"))?;
@@ -304,7 +304,8 @@ fn find_support() -> AppSupport {
     }
 }
 
-/// A certificate and its key as the state stores them, and the host names that it is valid for.
+/// Parses a certificate chain and its key. Returns them in the form that the state stores, with the host
+/// names that the certificate is valid for.
 pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String>), String> {
     let it = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
     let (not_before, not_after) = (it.not_before, it.not_after);

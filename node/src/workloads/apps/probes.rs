@@ -33,7 +33,8 @@ impl Applications {
         let networks = self.networks.as_ref().context("the server of its address has no tenant networks")?;
         let checked = networks.check_address(Some(external), address).map_err(anyhow::Error::msg);
         checked.with_context(|| format!("its address {address} is unreachable"))?;
-        // Report a network error as unknown, not as a failure, because it may concern another router.
+        // If this node could not apply its network configuration, report the outcome as unknown, not as a
+        // failure: the error may concern an unrelated virtual router.
         let unknown = |why| {
             Outcome::Unknown(format!("the networks of the server with its address {address} fail: {why}"))
         };
@@ -61,8 +62,8 @@ impl Applications {
     }
 
     pub(crate) async fn probe_share(&self, volume: ResourceId) -> Result<ShareUsage> {
-        // Read the size before the usage, so that an NFS server that restarts in between has at least this
-        // size.
+        // Read the volume's size before the file system's usage. If the NFS server restarts on a grown volume
+        // in between, the usage is then never from a smaller volume than reported.
         let volume_bytes = self.shares.served_bytes(volume).context("its NFS server is not running")?;
         let scp_share::Usage { used_bytes, total_bytes, used_inodes, total_inodes } =
             self.shares.probe(volume).await?;

@@ -29,7 +29,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(2);
 /// Time limit that allows for a slow mirror. A build that makes no progress ends much sooner.
 const BUILD_WITHIN: Duration = Duration::from_secs(6 * 3600);
-/// Name of a file in the data directory that the package's apt hook reads.
+/// Name of the file in the data directory that lists the Debian packages which the city depends on. Our apt hook reads it.
 const NEEDED_PACKAGES: &str = "needed-packages";
 
 pub(super) struct RootBuilder {
@@ -94,12 +94,12 @@ impl Service for RootBuilder {
 pub(super) struct RootLinks {
     pub(super) apps: Arc<Applications>,
     pub(super) proposer: Proposer,
-    /// The state of the last complete round.
+    /// The state at the last reconciliation, if that succeeded. Used to skip the work while nothing relevant changes.
     pub(super) settled: Option<Arc<State>>,
 }
 
 impl RootLinks {
-    /// Returns `None` if the archive is not on this node yet.
+    /// Unpacks a root file system and returns its directory, or `None` if its archive is not on this node yet.
     async fn unpack(&self, state: &State, root: &RootSpec) -> Result<Option<PathBuf>> {
         let image = state.root_archive(root).and_then(|id| state.compute.images.get(&id));
         let Some(image) = image.filter(|it| it.holders().any(|node| node == self.proposer.me())) else {
@@ -157,8 +157,8 @@ impl Service for RootLinks {
     }
 }
 
-/// Links `name` to an unpacked root. A tree that lacks its database engine is linked under another name
-/// instead, so that members keep their current programs and report the refusal.
+/// Points the symlink `name` at an unpacked root file system. If the tree lacks its database engine, it is linked under
+/// a name that marks it as refused, so that database members keep their current binaries and report the problem.
 fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
     let refused = format!("{name}{}", Root::REFUSED);
     let is_linked = Root::named(links, name).is_some_and(|it| it.tree == tree);
@@ -189,7 +189,8 @@ fn link(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
 }
 
 impl Applications {
-    /// The revisions that must stay unpacked: the current ones, and those that a database runs or is about to.
+    /// The digests of the root file systems that must stay unpacked: the current revisions, and those that a
+    /// database runs or is about to run.
     pub(super) fn kept_roots(&self, state: &State) -> BTreeSet<Digest> {
         let links = fs::read_dir(self.databases.roots()).into_iter().flatten().flatten();
         let linked = links.filter_map(|entry| Some(Root { tree: fs::read_link(entry.path()).ok()? }));

@@ -35,11 +35,11 @@ use crate::{
     wire::CertifyRouter,
 };
 
-/// Interval between rounds, each of which is also the router's health check.
+/// Interval between reconciliations, each of which also checks the router's health.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between certification rounds. It is shorter than the start of an instance.
+/// Interval between checks for host names that need a certificate. It is shorter than an instance takes to start.
 const CERTIFY_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of certificates per round. Signing one takes a thread of `scpd` for a few milliseconds.
+/// Maximum number of certificates issued in one pass. Signing one takes a thread of `scpd` for a few milliseconds.
 const CERTIFIED_A_ROUND_MAX: usize = 100;
 
 pub(super) struct RouterConfiguration {
@@ -53,8 +53,8 @@ pub(super) struct RouterConfiguration {
     /// The routing, with the state from which it was derived. `None` if this node has not been up to date
     /// since it started.
     order: Option<(Arc<State>, Routing)>,
-    /// Whether this node has the router's address. When the address moves away, clients with open connections
-    /// must follow it before this server stops.
+    /// Whether this node has the router's IP address. When the address moves away, the router finishes its
+    /// open connections, so that clients reconnect to the new node before this server stops.
     holds_address: bool,
 }
 
@@ -80,7 +80,8 @@ impl RouterConfiguration {
     }
 }
 
-/// Decrypts the keys of these certificates, and drops those whose key is lost. While the server is locked, the router keeps what it has.
+/// Decrypts the private keys of these certificates, and drops those whose key is lost. While the server lacks
+/// the city's secret, the router keeps its current certificates.
 async fn open_keys(state: &State, keyring: &Keyring, certificates: &mut Vec<HostCertificate>) -> Result<()> {
     let holders = state.resources_of(Kind::Certificate).chain(state.resources_of(Kind::AppSettings));
     let owners: BTreeMap<&[u8], _> = holders
@@ -150,13 +151,13 @@ pub(super) struct RouterCertificates {
     issuer: Arc<Issuer>,
     /// File that stores the certificates across restarts of `scpd`, so that the router is never without them.
     file: PathBuf,
-    /// Identities, keyed by host name or wildcard.
+    /// Certificates with their private keys, by host name or wildcard.
     identities: BTreeMap<String, HttpsIdentity>,
     latest: watch::Sender<Vec<HostCertificate>>,
 }
 
 fn for_router(identities: &BTreeMap<String, HttpsIdentity>) -> Vec<HostCertificate> {
-    // The router takes the certificates from one field and the key from the other.
+    // The PEM text has both the chain and the key, so pass it twice: the router reads only the relevant part from each field.
     let certificate = |(name, identity): (&String, &HttpsIdentity)| HostCertificate {
         hosts: vec![name.clone()],
         chain: identity.pem().to_owned(),

@@ -16,11 +16,12 @@ use tokio::{sync::watch, time::Instant};
 use super::Applications;
 use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
 
-/// Interval between rounds, which adds to the duration of a takeover.
+/// Interval between reconciliations. It is short because it adds to the duration of a share's failover.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a served or mounted share is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before an unused share is unmounted, because a newly placed instance may have mounted it.
+/// Delay before a share that seems unused is unmounted, because an instance that this service has not seen
+/// yet may have just mounted it.
 const UNMOUNT_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct ShareProcesses {

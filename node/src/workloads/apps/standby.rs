@@ -20,8 +20,8 @@ pub(super) struct StandbyImages {
     pub(super) tried_at: BTreeMap<(ResourceId, Digest), Instant>,
 }
 
-/// Lists the applications that can fail over to this node, each with its live release's archive, if this node
-/// has that.
+/// Lists the applications that can fail over to this node and whose live release's archive is stored here,
+/// each with that archive's digest.
 fn wanted(state: &State, me: NodeId) -> Vec<(ResourceId, Digest)> {
     let all = state.apps().filter_map(|app| {
         let release = app.status.releases.get(&app.status.live?)?;
@@ -48,7 +48,7 @@ impl Service for StandbyImages {
                 self.apps.images.verify_base(code).await?;
                 let unpacked =
                     self.apps.instances.unpack_images(app, code, &self.apps.archive_file(code)).await;
-                // Unpack only one application per round, so that the next is chosen from a newer state.
+                // Return after one application, so that the next is chosen from a newer state.
                 return unpacked.with_context(|| format!("cannot unpack the images of app {app}"));
             }
         }

@@ -8,11 +8,14 @@ use std::{
 use scp_model::ResourceId;
 use tokio::time::Instant;
 
-/// How long a volume must fail before it is reported. Longer than a head needs to start, or a node to unlock.
+/// How long serving a volume must fail before it is reported. It is longer than a volume's head needs to
+/// start, or a node to obtain the city's secret.
 const REPORTED_AFTER: Duration = Duration::from_secs(30);
-/// How long a volume stays listed after it has left this node, so that one that fails everywhere seldom moves.
+/// How long a volume stays listed as failing here after it has moved to another node, so that a volume that
+/// fails everywhere does not keep moving between nodes.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
-/// Maximum time counted per failed attempt. A longer gap was a stall of the node, or a file system check.
+/// Maximum that one failed attempt adds to a volume's failure time. A longer gap between attempts is due to a
+/// stall of the node or a file system check.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
 /// For each volume, how long it has failed, and when it last did.

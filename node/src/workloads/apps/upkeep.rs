@@ -28,7 +28,7 @@ pub(super) struct Upkeep {
     cleaned_at: Option<Instant>,
     ca_pem: Option<String>,
     packages_changed_at: Option<SystemTime>,
-    /// Empty until the node has an outbound proxy.
+    /// The task that forwards builds' requests to the outbound proxy. Empty until such a proxy is configured.
     build_proxy: JoinSet<()>,
 }
 
@@ -69,8 +69,8 @@ impl Upkeep {
         self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
-    /// Connects instances that are still starting, because the previous `scpd` may have exited between
-    /// starting and connecting one.
+    /// Connects starting instances to their networks, because the previous `scpd` may have exited between
+    /// starting an instance and connecting it.
     async fn connect_starting(&self, state: &State) -> Result<()> {
         let starting =
             self.apps.instance_facts().await?.into_iter().filter(|fact| fact.run == InstanceRun::Starting);

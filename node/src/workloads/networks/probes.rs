@@ -1,5 +1,5 @@
-//! Runs the network driver's probes. Verdicts about uplinks go into the state, because addresses follow them; blocked paths
-//! are gossiped.
+//! Runs the network driver's probes. Verdicts about uplinks go into the state, because they decide where
+//! addresses are placed; blocked paths are gossiped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,9 +67,9 @@ impl NetworkProbes {
     }
 }
 
-/// Returns the peers whose tunnels are probed. Excluded are nodes of release 0.3, which send no probes; nodes
-/// with Open vSwitch's userspace datapath, which bypasses the rule that receives them; and nodes without
-/// WireGuard, which have their own warning.
+/// Returns the peers whose tunnels are probed. Nodes of release 0.3 are excluded, because they send no
+/// probes. So are nodes with Open vSwitch's userspace datapath, which bypasses the rule that receives probes.
+/// Nodes that lack WireGuard while encryption is on get a separate warning instead.
 fn tunnel_peers(state: &State, me: NodeId) -> BTreeSet<IpAddr> {
     let takes_part = |node: &&Node| {
         node.tunnels.as_ref().is_some_and(|it| it.back_end != TunnelBackEnd::OvsUserspace)

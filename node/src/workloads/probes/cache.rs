@@ -20,8 +20,8 @@ use tokio::{
 const VALID_FOR: Duration = Duration::from_secs(3);
 /// How long a success is reused for alerts and metrics.
 const SUCCESS_VALID_FOR: Duration = Duration::from_secs(60);
-/// A success that arrived too late for its caller is reused until this long after the probe's start, so that
-/// the caller's next request finds the outcomes of all slow probes.
+/// A probe that succeeds only after its caller has stopped waiting is cached until this long after its start.
+/// The caller's next request then finds the outcomes of all slow probes.
 const SLOW_SUCCESS_VALID_UNTIL: Duration = Duration::from_secs(DOWN_AFTER.as_secs() + 2);
 /// A service whose probe is still running after this time is down.
 const DOWN_AFTER: Duration = Duration::from_secs(8);
@@ -33,7 +33,7 @@ pub struct ProbeCache(Mutex<BTreeMap<Target, Run>>);
 struct Run {
     started_at: Instant,
     end: watch::Receiver<Option<(Instant, Outcome)>>,
-    /// The outcome of the run before, if that failed.
+    /// The outcome of the previous probe, if it failed.
     last_failure: Option<Outcome>,
 }
 

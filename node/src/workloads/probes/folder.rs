@@ -47,7 +47,8 @@ fn is_outside(mounts: &str, path: &Path) -> bool {
         let (source, point, kind) = (fields.next()?, fields.next()?.replace("\\040", " "), fields.next()?);
         path.starts_with(&point).then_some((point.len(), source, kind))
     });
-    // Of several mounts at one point, the last is visible.
+    // Pick the deepest mount point above the folder. If it has several mounts, `max_by_key` returns the last,
+    // which is the visible one.
     let Some((length, source, kind)) = above.max_by_key(|(length, ..)| *length) else { return false };
     let device =
         || Some(Path::new("/sys/class/block").join(Path::new(source).canonicalize().ok()?.file_name()?));

@@ -46,8 +46,8 @@ const RESUME_AFTER: Duration = Duration::from_secs(600);
 /// Time limit for a server that shuts down alone. systemd ends a shutdown by force after 30 minutes; see also
 /// `scpd.service`.
 pub(crate) const ALONE_WITHIN: Duration = Duration::from_secs(25 * 60);
-/// Time limit for stopping storage when a server shuts down alone. It is short because nothing fails over
-/// meanwhile. The unit's `ExecStopPost` waits for slower database engines.
+/// Time limit for stopping storage when only this server shuts down. It is short because nothing fails over
+/// meanwhile. The systemd unit's `ExecStopPost` waits for slower database engines.
 const ALONE_STORAGE_WITHIN: Duration = Duration::from_secs(5);
 /// Fraction of the shutdown time after which guests are powered off. Storage stops after
 /// `BEFORE_STORAGE_PART` at the latest.
@@ -140,7 +140,8 @@ impl Shutdown {
         }
     }
 
-    /// Advances the stage. A shorter deadline repeats the steps, but the stage never goes back.
+    /// Advances the shutdown to `stage`. The stage never goes back, even when a request with a shorter
+    /// deadline restarts the steps.
     fn enter(&self, stage: Stage) {
         tracing::info!(?stage, "shutdown");
         self.stage.send_modify(|known| *known = stage.max(*known));
@@ -168,8 +169,8 @@ impl Shutdown {
         sleep_until(deadline).await;
     }
 
-    /// Shuts down this node alone. Applications serve until the guests have stopped, because the city
-    /// replaces them only when the node is down.
+    /// Shuts down only this node. Applications keep serving until the VMs have stopped, because their
+    /// instances are replaced elsewhere only once the node is down.
     async fn alone(&self, node: &steps::Node) {
         let start = Instant::now();
         let after = |part| start + ALONE_WITHIN.mul_f64(part);
@@ -212,8 +213,8 @@ async fn wait_for(proposer: &Proposer, node: NodeId, wanted: Stage, deadline: In
     while seen_at.elapsed() < SILENCE_MAX {
         match wire::call(transport, node, GetShutdownStage {}, ANSWER_TIMEOUT).await {
             Ok(stage) if stage >= wanted => return,
-            // Tell a node that is still running to shut down, except in the last stage, when it may already
-            // have been switched on again.
+            // The node has missed the shutdown request, so repeat it. Do not when waiting for the final
+            // stage: by then the node may have shut down and been switched on again.
             Ok(Stage::Running) if wanted < Stage::Stopped => {
                 let within_ms = steps::ms_until(deadline);
                 let _ = wire::call(transport, node, ShutDown { within_ms }, ANSWER_TIMEOUT).await;

@@ -59,8 +59,8 @@ impl Node {
         }
     }
 
-    /// Stops application instances. Tasks are not removed, because their records keep them from running
-    /// twice.
+    /// Stops web instances and builds, and waits for tasks to finish. Tasks are not removed, because that
+    /// would delete the local records that keep them from running twice.
     pub(super) async fn stop_instances(&self) {
         let state = self.proposer.published.state();
         let can_repeat = |key: &InstanceKey| {

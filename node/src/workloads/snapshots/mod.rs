@@ -45,7 +45,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 /// lost server is also repeated.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout of a release's snapshot: half of the time for which the router holds an application's requests.
+/// Timeout of the snapshot taken before a release is deployed. It is half of the time for which the router
+/// holds an application's requests.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Snapshots {
@@ -68,8 +69,8 @@ impl Snapshots {
         Self { proposer: proposer.clone(), engines: engines.clone() }
     }
 
-    /// Returns `None` if the volumes cannot have a snapshot. A volume that was never opened has no data of
-    /// its own, and may have no replica.
+    /// Takes a snapshot of the volumes. Returns `None` if they cannot have one, for example because a volume
+    /// was never opened, and so has no data of its own and perhaps no replica.
     pub(crate) async fn take(
         &self,
         vm: Option<VmId>,
@@ -114,7 +115,7 @@ impl Snapshots {
         }))
     }
 
-    /// Reads from the first holder that answers, which is this node if possible.
+    /// Opens a snapshot for reading, from the first node that has it and responds. This node is tried first.
     pub(crate) async fn open(&self, volume: ResourceId, id: ImageId) -> Result<FrozenVolume, ClusterError> {
         let state = self.proposer.published.state();
         let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(error.to_string()))?;
@@ -233,7 +234,7 @@ impl Snapshots {
         Ok((held.ok_or_else(|| about(&state, volume, "its head is being replaced"))?, Some(hold)))
     }
 
-    /// Returns the index of the commit, once this node has applied it.
+    /// Commits the reports, and returns their Raft index once this node has applied them.
     async fn report(&self, reports: Vec<Report>) -> io::Result<u64> {
         let node = self.proposer.me();
         let batch = Command::Report(ReportBatch { node, reports });

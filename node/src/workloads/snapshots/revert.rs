@@ -24,11 +24,12 @@ use crate::{
 /// Maximum failed attempts of a revert. The pauses between them add up to more than a head needs to start and
 /// send its first reports.
 const FAILURES_MAX: u32 = 8;
-/// Pause between checks whether an image fits. Each check reads and unpacks the image.
+/// Pause between checks whether there is enough disk space to revert to an image. It is long because each
+/// check reads and unpacks the image.
 const IMAGE_SPACE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Whether a revert can take its next step. It waits for the checks of the other reverts in its group, and
-/// for its image to reach this node.
+/// Whether a revert can take its next step. Its preliminary check can always run. Writing waits until all volumes that
+/// are reverted together have passed their checks and, if the source is an image, until this node has it.
 pub(super) fn is_due(state: &State, revert: Revert, me: NodeId) -> bool {
     !revert.is_checked
         || state.is_committed(revert) && (revert.of.is_some() || state.revert_sources(revert).contains(&me))
@@ -38,7 +39,8 @@ pub(super) fn is_due(state: &State, revert: Revert, me: NodeId) -> bool {
 pub(super) struct Step {
     pub(super) volume: ResourceId,
     pub(super) head: Epoch,
-    /// Whether the check has passed, so that the step writes. Otherwise the step only checks.
+    /// Whether the revert has passed its preliminary check. If so, this step overwrites the volume; otherwise
+    /// it only runs the check.
     pub(super) is_checked: bool,
 }
 
@@ -71,7 +73,7 @@ impl Snapshots {
         let to = Destination { volume, head, is_blank: revert.is_blank, free_bytes };
         let mut outcome = self.execute(&state, to, revert).await;
         if to.is_blank && outcome.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
-            // Retry with the space that an earlier attempt has written counted as free, because it is reused.
+            // Data from an earlier attempt will be overwritten, so count its space as free and retry.
             let written = self.data_bytes(&state, volume, node).await.unwrap_or(0);
             if written > 0 {
                 let free_bytes = free_bytes.saturating_add(written);

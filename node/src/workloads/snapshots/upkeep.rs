@@ -25,12 +25,12 @@ use crate::{
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which the replicas are reconciled: every fourth round.
+/// Interval at which the replicas' snapshots are reconciled, which is every fourth pass of this service.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 /// Backoff for retrying a revert, which first has to wait for its head.
 const REVERT_RETRY: Backoff = Backoff::from_millis(100, 5_000);
-/// Backoff for retrying a copy. The maximum is long, because a copy that lacks space writes to the system
-/// disk in each attempt.
+/// Backoff for retrying the copy of a snapshot into an image. The maximum is long, because a copy that lacks
+/// space writes to the system disk in each attempt.
 const COPY_RETRY: Backoff = Backoff::from_millis(2_000, 3_600_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,9 +148,9 @@ fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
     Running { error, _stop: stop.drop_guard() }
 }
 
-/// Whether an entry records a release's failed snapshot, and can be removed. A rollback selects the newest
-/// entry of the application or of one release, so a failure must stay as long as it prevents a rollback from
-/// selecting older data.
+/// Whether the entry at `index` records a failed snapshot before a release, and can be removed. A rollback
+/// uses the newest entry of the application or of one release. The failure must therefore stay as long as a
+/// rollback would otherwise pick an older snapshot, with outdated data.
 fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
     let SnapshotOwner::Release { app, live, .. } = snapshots[index].owner else { return false };
     let release_of = |it: &VolumeSnapshot| {
@@ -196,7 +196,7 @@ impl Snapshots {
                 reports.push(Report::Snapshot { volume, id, report });
             }
         }
-        // Neither failure prevents the other step.
+        // Defer an error from reporting, so that the replica's snapshots are updated in any case.
         let reported = if reports.is_empty() { Ok(()) } else { self.report(reports).await.map(drop) };
         if !wanted.is_empty() || !held.is_empty() {
             driver.keep_snapshots(volume, state.index, &wanted).await?;

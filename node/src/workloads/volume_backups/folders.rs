@@ -146,7 +146,7 @@ pub async fn open(
         let wrapped = keyring.wrap(name, key.as_bytes());
         wrapped.map_err(|locked| ClusterError::refused(keys::Unavailable::from(locked).to_string()))
     };
-    // Try the key first, so that a server without the city's secret fails before it writes to the folder.
+    // Test that the project's key is available, so that a server without the city's secret fails before it writes to the folder.
     wrap("")?;
     let (repository, key) = find_and_prepare(proposer, &keyring, order).await?;
     Ok(OpenedFolder { repository, key: String::new(), wrapped_key: Some(wrap(&key)?) })
@@ -202,7 +202,8 @@ async fn find_and_prepare(
     })?;
     let city = proposer.published.state().city.as_ref().map(|city| city.id);
     let city = city.ok_or_else(|| refused("there is no city yet".into()))?;
-    // A replaced recovery code may open the key that this passphrase gave before.
+    // Derive a different key after each key rotation, because the old recovery code may still decrypt the key
+    // that was derived from this passphrase before.
     let secret = match state.keys.rotation() {
         0 => passphrase.clone(),
         rotation => format!("{passphrase}\n{rotation}"),

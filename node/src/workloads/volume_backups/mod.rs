@@ -138,7 +138,7 @@ impl VolumeBackups {
         runs.any(|run| run.node != self.me() && is_up(&state, run.node))
     }
 
-    /// Whether the data rules forbid this server to handle one of the volumes that are due.
+    /// Whether the data residency rules forbid this server to handle one of the volumes that are due.
     fn is_forbidden_here(&self, resource: &Resource, schedule: &BackupSchedule) -> bool {
         let state = self.proposer.published.state();
         let Some(here) = state.nodes.get(&self.me()) else { return false };
@@ -152,8 +152,8 @@ impl VolumeBackups {
         else {
             return;
         };
-        // Let a server that the data rules allow go first. If there is none, this run reports why the backup
-        // fails.
+        // Give a server that the residency rules allow the chance to run the backup first. If there is none,
+        // this run reports why the backup fails.
         if self.is_forbidden_here(&resource, &schedule) {
             tokio::time::sleep(2 * INTERVAL).await;
         }
@@ -168,7 +168,8 @@ impl VolumeBackups {
         }
         let is_here = found.ok().flatten().flatten() == Some(schedule.repository);
         if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
-            // Release our claim from before a restart, which would keep the other servers out of the folder.
+            // If the schedule still names this node as running it, from before a restart, clear that. It
+            // would keep the other servers from running backups in the folder.
             if schedule.run.is_some_and(|run| run.node == self.me()) {
                 self.note(id, |schedule| schedule.run = None).await;
             }
@@ -225,8 +226,8 @@ impl VolumeBackups {
         if let Err(FolderError::Failed(why)) = &tidied {
             let state = self.proposer.published.state();
             let known = state.spec_of::<BackupSchedule>(id).into_iter().flat_map(|known| &known.volumes);
-            // Record this only for volumes without a failure, because the reason for a missing backup is more
-            // important.
+            // Record the pruning error only for volumes without a failure, so that it does not overwrite the
+            // more important reason why a backup failed.
             let saved: Vec<ResourceId> =
                 known.filter(|(_, backups)| backups.failure.is_none()).map(|(volume, _)| *volume).collect();
             // Date the failure at the start of the run, so that it does not postpone a backup that has become

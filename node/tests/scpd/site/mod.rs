@@ -244,7 +244,7 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Sends a request that the local socket should refuse. Returns the status and the problem.
+/// Sends a request that the local socket should refuse. Returns the HTTP status and the error body.
 pub async fn locally(server: &Server, path: &str, body: &str) -> (u16, scp_api::v1::Problem) {
     ask_locally(server, path, body).await
 }

@@ -49,7 +49,7 @@ impl Scpd {
         self.client().local_init(&request).await.expect("the city is founded")
     }
 
-    /// Returns a client that acts as the server's root.
+    /// Returns a client that acts as the server's root user.
     pub fn client(&self) -> Client {
         Client::unix(&self.0.socket).expect("a client").with_deadline(PATIENCE)
     }

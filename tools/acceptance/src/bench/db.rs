@@ -95,7 +95,7 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Measures the time from the loss of the primary's server to the next committed row. Returns once the server
-/// is back and its member has resynced.
+/// is back and its database member has resynced.
 fn lose_ours(city: &mut City, shop: &mut Shop) -> Result<f64> {
     let (_, witness) = guest_beside(city, shop.primary)?;
     let writer = Writer::start(city, shop, witness)?;

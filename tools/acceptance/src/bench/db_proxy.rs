@@ -4,7 +4,7 @@
 //!   direct    the client is in the network of the primary's sandbox
 //!   proxy     the client is behind a router on another server: proxy ─TLS─▶ gateway ─▶ primary
 //! ```
-//! Both ways take turns, and the medians count. Commits wait for a replica in both. Clients use no TLS, as the engines have none.
+//! The routes alternate, and medians are compared. Commits wait for a replica in both. Clients use no TLS, as the engines have none.
 
 use std::{fs, process::Command};
 

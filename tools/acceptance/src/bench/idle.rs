@@ -97,7 +97,7 @@ fn ticks_by_kind(server: &Server) -> Result<Ticks> {
     Ok(ticks)
 }
 
-/// A process's kind, its own ticks, and those of its ended children.
+/// Returns a process's kind, its CPU time in clock ticks, and the CPU time of its exited children.
 fn times_of(pid: u32) -> Option<(String, f64, f64)> {
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let (stat, arguments) = (read("stat")?, read("cmdline")?);

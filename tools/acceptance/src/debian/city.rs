@@ -1,4 +1,4 @@
-//! The Debian test's steps in the city: a second server, a disk, a VM with an address, and restarts under that VM.
+//! The Debian test's steps in the city: a second server, a disk, a VM with an address, and server restarts while it runs.
 
 use anyhow::Result;
 use scp_servers::Operator;
@@ -18,7 +18,8 @@ pub fn has_started(server: &mut Server, vm: &str, times: u8) -> Result<()> {
 
 /// Checks that the old release's VM, after a stop and a start, has a volume with its earlier data.
 pub fn vm_of_the_release_keeps_its_disk(n1: &mut Server) -> Result<()> {
-    // Shorten the timeout, because the guest ignores its power button. The setting needs the current format level.
+    // Shorten the timeout, because the guest ignores its power button. Retry until the upgraded city has
+    // raised its format level, which this setting needs.
     n1.until("scpctl vm shutdown-timeout old 30s")?;
     n1.type_in("scpctl vm stop old --wait && scpctl vm start old")?;
     has_started(n1, "old", 2)?;
@@ -39,7 +40,7 @@ pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.refuses("scpctl storage add n1 /dev/vdc --yes", "belongs to LVM")?;
     n1.type_in(&format!("scpctl storage add n1 {LOGICAL_VOLUME} --yes"))?;
     n1.shows("scpctl storage add n1", "no unused disk")?;
-    // These servers lack the tools with which Debian activates a pool when it starts.
+    // Remove the thin pool, because these servers lack the tools with which Debian activates one at boot.
     n1.type_in("lvremove --yes spare/pool")?;
     n1.refuses("scpctl storage add n1 /dev/vdc --yes", "which holds volumes").map(drop)
 }
@@ -66,8 +67,8 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
     web_answers(n2, n1)
 }
 
-/// Reboots `n2`. systemd shuts `web` down, which must not count as a stop by its owner. `old` ignores its
-/// power button, and is off long before the city would start it elsewhere.
+/// Reboots `n2`. systemd shuts the VM `web` down, which must not count as a stop by its owner. The VM `old`
+/// ignores its power button, but is off long before the city would start it elsewhere.
 pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.console.restart()?;
     n2.shows("journalctl --boot -1 --unit scpd | grep guest", "is switched off")?;

@@ -12,15 +12,15 @@ use scp_servers::{output, run};
 
 use crate::{guest, progress};
 
-/// Of Debian's, beside what our packages need: what every server has.
+/// The Debian packages that every test server has, in addition to our packages' dependencies.
 const BASE: &str = "systemd-sysv,linux-image-amd64,apparmor,dbus,udev,iproute2,iputils-ping,lvm2,open-iscsi,procps,initramfs-tools,libnss-myhostname";
-/// Installed on the day itself: Debian starts it where nobody prevents that.
+/// The dependency that is installed only during the test, because Debian starts its service unless our packages prevent that.
 const ON_THE_DAY: &str = "postgresql";
-/// What that needs in turn is there already: it takes minutes to install under emulation.
+/// PostgreSQL's own dependencies. They are preinstalled, because installing them under emulation takes minutes.
 const BENEATH: &str =
     "libjson-perl,libjson-xs-perl,libllvm14,libxslt1.1,locales,ssl-cert,sysstat,ucf,xz-utils";
 const DISK: &str = "12G";
-/// How its directory's name begins.
+/// Name prefix of the cache directories that hold the built disks.
 const NAMED: &str = "debian-disk-";
 
 /// A disk with Debian, and the kernel that boots it.
@@ -30,7 +30,7 @@ pub struct Machine {
     pub initrd: PathBuf,
 }
 
-/// Names of packages that ours need or recommend, by what they say of themselves.
+/// Lists the packages to preinstall, from the `Depends` and `Recommends` fields of our packages.
 fn needed(debs: &[PathBuf]) -> Result<Vec<String>> {
     let mut needed = Vec::new();
     for deb in debs {
@@ -46,21 +46,21 @@ fn needed(debs: &[PathBuf]) -> Result<Vec<String>> {
     Ok(needed)
 }
 
-/// Disks for what our packages needed earlier take more than a gigabyte each.
+/// Removes cached disks that were built for earlier dependency lists. Each takes more than a gigabyte.
 fn remove_earlier() -> Result<()> {
     let cache = guest::cache_dir()?;
     let Ok(entries) = fs::read_dir(&cache) else { return Ok(()) };
     for dir in entries.flatten().map(|entry| entry.path()) {
         let is_one = dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(NAMED));
         if is_one {
-            // A build that was broken off leaves a tree, and never a mount: those are in a namespace that is gone.
+            // An interrupted build leaves files here but no mounts, because those ended with its mount namespace.
             run(Command::new("rm").args(["-r", "--one-file-system"]).arg(&dir))?;
         }
     }
     Ok(())
 }
 
-/// Built once for what our packages need.
+/// Returns the Debian disk for our packages. It is built once for each list of dependencies, and cached.
 pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
     let needed = needed(debs)?.join(",");
     let mut hasher = DefaultHasher::new();
@@ -77,7 +77,7 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
     fs::create_dir_all(&root).with_context(|| format!("{} cannot be made", root.display()))?;
     let copied: Vec<String> =
         debs.iter().map(|deb| format!("--customize-hook=copy-in {} /root", deb.display())).collect();
-    // With mounts of its own: those of a build that is broken off would stay, and lead out of the directory.
+    // Use a private mount namespace. Otherwise an interrupted build would leave mounts that lead out of the build directory.
     let mut install = Command::new("unshare");
     install.args([
         "--mount",
@@ -89,9 +89,9 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
     ]);
     install.args([format!("--include={BASE},{BENEATH}"), format!("--include={needed}")]).args(copied);
     install.args([
-        // As on every server: what packages recommend is installed, too.
+        // Remove mmdebstrap's apt settings, so that recommended packages are installed as on a normal server.
         "--customize-hook=rm -f \"$1/etc/apt/apt.conf.d/99mmdebstrap\"",
-        // apt on the day needs no network: what it takes lies where it looks first.
+        // Download the remaining dependencies into apt's cache, so that the test needs no network.
         "--customize-hook=chroot \"$1\" sh -c 'apt-get install -y --install-recommends --download-only /root/*.deb && rm /root/*.deb'",
         "--customize-hook=chroot \"$1\" passwd --delete root",
         "--customize-hook=chroot \"$1\" systemctl enable systemd-networkd",

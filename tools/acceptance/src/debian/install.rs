@@ -17,8 +17,8 @@ pub fn packages(server: &mut Server) -> Result<()> {
     server.type_in("systemctl is-active scpd").map(drop)
 }
 
-/// Checks that `init` refuses each option while `scpd` runs without it, and that the suggested command fixes
-/// that. Leaves the server without a city.
+/// Checks that `scpctl init` refuses a daemon option, such as `--data-dir`, if `scpd` already runs without
+/// it, and that the command suggested in the error fixes that. Leaves the server without a city.
 pub fn init_with_options(server: &mut Server) -> Result<()> {
     const INIT: &str = "scpctl init --city trial --country PT";
     const OPTIONS: [&str; 3] = ["--data-dir ./x", "--config x.toml", "--listen 192.0.2.99"];

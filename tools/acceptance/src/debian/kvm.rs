@@ -106,6 +106,6 @@ fn migrate(from: &mut Server, to: &mut Server) -> Result<()> {
         from.type_in(&format!("scpctl vm migrate {vm} --to {} --wait --timeout {WITHIN_S}", to.name))?;
     }
     run_under_kvm(to)?;
-    // A guest that had restarted would count a second start.
+    // Check that the migration did not reboot the guest, which prints its boot count.
     to.type_in("! scpctl vm log desk | grep 'start number 2'").map(drop)
 }

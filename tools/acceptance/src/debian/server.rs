@@ -131,7 +131,8 @@ impl Server {
         outcome.unwrap_or_else(|said| self.fail(command, &said))
     }
 
-    /// Checks that AppArmor denied nothing in any boot. The first command proves that the journal has its messages.
+    /// Checks that AppArmor denied nothing in any boot. The first command is a control: it checks that the
+    /// journal contains AppArmor's messages at all.
     pub fn apparmor_denied_nothing(&mut self) -> Result<()> {
         self.shows("journalctl --grep apparmor= --lines 1", "apparmor=")?;
         let denied = self.type_in("journalctl --quiet --grep 'apparmor=.DENIED' || true")?;

@@ -17,7 +17,7 @@ const SAN_TARGET: &str = "iqn.2001-04.org.example:san";
 const TGTADM: &str = "tgtadm --lld iscsi";
 const LOGICAL_VOLUME: &str = "/dev/spare/scp-volumes";
 const PORTAL: &str = "192.0.2.200";
-/// The exported volume on `n2`.
+/// Shell expression for the block device under which `n2` sees the exported volume.
 const EXPORTED: &str = "$(echo /dev/disk/by-path/ip-192.0.2.200*-lun-1)";
 const LUN: &str = "/dev/disk/by-path/*-lun-1";
 
@@ -68,7 +68,7 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     n1.refuses(&add(3, "right"), "--overwrite")?;
     n1.type_in("! iscsiadm --mode session && ! iscsiadm --mode node")?;
     n1.type_in(&add(1, "right"))?;
-    // A wrong password must not replace the stored one, which the next boot needs.
+    // This attempt with a wrong CHAP password must not overwrite the stored password, which the next boot needs.
     n1.refuses(&add(3, "wrong"), "--overwrite")?;
     n1.until(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
     n1.shows("scpctl storage list", "(SAN default)")?;
@@ -78,7 +78,8 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     san.shows("head -n 1 /srv/lun3", "minutes").map(drop)
 }
 
-/// Exports a volume, which is on the LUN as the only added disk. `host` logs in as the manual describes.
+/// Exports a volume over iSCSI, and has `host` log in as the manual describes. The volume is stored on the
+/// SAN's LUN, because that is the only added disk.
 fn export_volume(n1: &mut Server, host: &mut Server) -> Result<()> {
     n1.type_in(&format!("scpctl external-network create hall --range {PORTAL}/32"))?;
     n1.type_in(&format!(
@@ -117,10 +118,11 @@ fn create_and_grow_logical_volume(n1: &mut Server) -> Result<()> {
 
 /// Checks that after a reboot `n1` logs in to its SAN, and `host` to the export, without manual steps.
 fn reboot(n1: &mut Server, host: &mut Server) -> Result<()> {
-    // Take the interface down at shutdown, as ifupdown normally does. Here the kernel's command line has configured it.
+    // Add a unit that takes the interface down at shutdown. ifupdown normally does that, but here the
+    // interface was configured by the kernel's command line.
     let network = "-p RemainAfterExit=yes -p Before=network.target -p ExecStop='ip link set eth0 down'";
     n1.type_in(&format!("systemd-run {network} true"))?;
-    // The kernel's log has the end of the shutdown, which the journal misses.
+    // Print the kernel's log on the console, because the journal misses the end of the shutdown.
     n1.type_in("dmesg --console-level info")?;
     let shutdown = n1.console.restart()?;
     for delay in ["(tgtd)", "session recovery timed out"] {

@@ -20,7 +20,8 @@ use crate::{
 /// What tests and demos use on a server beside the packages of [`Step::Servers`].
 const TOOLS: &str = "binutils,ca-certificates,jq,kmod,libnss-myhostname,openssl,python3-venv";
 
-/// Runs the tables and the chaos scenarios on servers with Debian 13, whose own engines and runtimes are the later versions.
+/// Runs the CLI test tables and the chaos scenarios on servers with Debian 13, which has newer database
+/// engines and language runtimes.
 pub fn test_on_debian_13() -> Result<()> {
     packages::install(&[Step::Debian])?;
     cargo::use_programs_of_tests();
@@ -33,7 +34,8 @@ pub fn test_on_debian_13() -> Result<()> {
     cargo::run(Command::new(std::env::current_exe()?).args(["test", "chaos"]).env(VARIABLE, &debian))
 }
 
-/// Built once for each suite and list of packages. It starts no service, and its apt uses the servers' mirror.
+/// Returns a directory with a Debian system, built once for each suite and list of packages. The system
+/// starts no service, and its apt uses the test servers' mirror.
 pub fn directory(suite: &str) -> Result<PathBuf> {
     let included = format!("--include={},{TOOLS}", packages::names(Step::Servers).join(","));
     let mut hasher = DefaultHasher::new();

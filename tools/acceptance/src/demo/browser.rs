@@ -35,7 +35,7 @@ const VISITOR: &str = "10.77.0.204";
 const ROUTER_PORTS: std::ops::Range<u16> = 9443..9543;
 /// File in the run's directory with the console's URL and login.
 const LOGIN_FILE: &str = "console.json";
-/// Environment variable with a regular expression that selects tasks by name.
+/// Environment variable with a regular expression that selects the browser test's tasks by name.
 const SELECTION: &str = "SCP_CONSOLE_TASKS";
 const GOALS: Goals = &[
     ("console_tasks", Goal::AtLeast(35)),
@@ -69,7 +69,8 @@ pub fn open(city: &City) -> Result<Value> {
     Ok(login)
 }
 
-/// Gives applications URLs that the host's browser can open: names below `localhost`, with the same port on both sides.
+/// Gives applications URLs that the host's browser can open: subdomains of `localhost`, with the same port on
+/// the host and on the router.
 pub fn open_applications(city: &City) -> Result<()> {
     let listener = forward::listen(ROUTER_PORTS)?;
     let port = listener.local_addr()?.port();
@@ -113,7 +114,8 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     // web/test/services.sh needs an SSH server.
     packages::unpack("openssh-server", &city.share().join("openssh"))?;
     std::os::unix::fs::symlink(crate::openstack::install_minio()?, city.bin().join("minio"))?;
-    // Without KVM, the manual's pictures would otherwise show the warning about emulation.
+    // When the manual's screenshots are regenerated, hide the warning that VMs are emulated, which appears on
+    // machines without KVM.
     if env::var_os("REWRITE").is_some() {
         SERVERS.iter().try_for_each(|server| city.set_flags(server, "--accelerator tcg"))?;
     }
@@ -129,12 +131,13 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     if env::var_os(SELECTION).is_some() { Ok(()) } else { verdict(&figures.broken()) }
 }
 
-/// `cargo xtask console`: the tasks of `demo console` on a kept city, with a new bundle instead of the one in its `scpd`.
+/// `cargo xtask console`: runs the browser tests of `demo console` on a city left running by `--keep`. It
+/// uses a newly built web console instead of the one embedded in `scpd`.
 pub fn replay() -> Result<()> {
     drive(&mut City::kept()?, "kept")?.verdict
 }
 
-/// Sets up a city like the tour's, with a guest image, a public network and application URLs.
+/// Sets up a city like that of the default demo, with a guest image, a public network and application URLs.
 fn prepare(city: &mut City) -> Result<()> {
     let mut timeline = Timeline::begin();
     super::found(city, &mut timeline)?;
@@ -143,13 +146,14 @@ fn prepare(city: &mut City) -> Result<()> {
     open_applications(city)
 }
 
-/// The script's result. A script that fails still reports its figures.
+/// The result of the browser test script. It includes the measurements even if the script failed.
 struct Report {
     figures: Value,
     verdict: Result<()>,
 }
 
-/// Runs the script and serves its requests. In the `web/` directory of another clone, it runs that clone's script.
+/// Runs the browser test script and serves its requests. If started in the `web/` directory of another git
+/// clone, it runs that clone's script.
 fn drive(city: &mut City, mode: &str) -> Result<Report> {
     web::install()?;
     let here = env::current_dir()?;

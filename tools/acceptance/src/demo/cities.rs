@@ -109,7 +109,7 @@ fn copy_an_image(city: &City, figures: &mut Figures) -> Result<()> {
     pulled.context("the image is not copied though its policy allows it").map(drop)
 }
 
-/// Signs the data locations in one city, and verifies them in the other with only the CA's certificate.
+/// Has one city sign its report of where data is stored, and verifies the report in the other city with only the CA certificate.
 fn sign(city: &City, figures: &mut Figures) -> Result<()> {
     city.scpctl("n1", &["where", "--signed", "where.txt"])?;
     let authority = city.scpctl("n1", &["context", "show", "--ca"])?;

@@ -75,7 +75,8 @@ impl<C: Copy + Eq> Writes<C> {
 pub struct Pace {
     /// Minimum time between the starts of two writes.
     pub interval: Duration,
-    /// A client starts its next write beside one that has taken this long, so a dead connection does not hide a recovery.
+    /// If a write takes this long, the client starts the next one concurrently, so that a dead connection
+    /// does not hide a recovery.
     pub overlap_after: Duration,
     /// Maximum concurrent writes of one client. Without a limit, a service that is slow for a while may never catch up.
     pub in_flight_max: usize,
@@ -96,7 +97,7 @@ impl Drop for Running<'_> {
 }
 
 impl Threads {
-    /// Calls `step` with 1, 2, 3 and so on.
+    /// Spawns a thread that calls `step` with 1, 2, 3 and so on, until the threads are stopped.
     pub fn repeat<'a>(&'a self, scope: &'a Scope<'a, '_>, step: impl FnMut(u64) + Send + 'a) {
         scope.spawn(move || {
             // The priority applies to this thread and its children. A container may not permit it.

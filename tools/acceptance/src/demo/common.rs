@@ -32,7 +32,7 @@ pub fn ssh_within(limit: Duration, city: &City, vm: &str, command: &str) -> Resu
     wait_until(limit, || ssh(city, vm, command).ok()).with_context(|| format!("{vm} does not run: {command}"))
 }
 
-/// The server that a reference to a node names.
+/// Returns the test server's name for a node reference in `scpctl`'s JSON output.
 pub fn server_of(node: &Value) -> Result<&'static str> {
     SERVERS.into_iter().find(|server| node["name"] == *server).with_context(|| format!("{node} is no server"))
 }
@@ -65,7 +65,7 @@ pub fn string(value: &Value) -> Result<&str> {
     value.as_str().with_context(|| format!("expected a string in the output of scpctl, but found {value}"))
 }
 
-/// The longest time between two moments that contains none of these ascending times.
+/// Returns the longest interval between `from` and `to` that contains none of `times`, which must be ascending.
 pub fn longest_gap(times: impl Iterator<Item = Instant>, from: Instant, to: Instant) -> Duration {
     let within = times.filter(|at| (from..to).contains(at));
     let times: Vec<Instant> = [from].into_iter().chain(within).chain([to]).collect();

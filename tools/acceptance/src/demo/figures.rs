@@ -9,7 +9,7 @@ use crate::args::Demo;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Goal {
-    /// The figure is only reported.
+    /// The measurement has no goal, and is only reported.
     Any,
     /// An upper limit on an idle machine. A figure above it is marked, and does not fail the demo: the machine may be busy.
     Target(f64),
@@ -53,7 +53,7 @@ impl fmt::Display for Goal {
 
 #[derive(Debug)]
 pub struct Figures {
-    /// A JSON object. A figure with a goal is null until it is measured; further figures need no goal.
+    /// The measurements, as a JSON object. Those with a goal start as null; others can be added without a goal.
     pub values: Value,
     goals: Vec<(&'static str, Goal)>,
 }
@@ -138,7 +138,7 @@ impl Figures {
         played.and_then(|()| verdict(&self.broken()))
     }
 
-    /// Reports the figures of a part that continues after failures, and lists those in the JSON.
+    /// Reports the measurements of a demo part that continues after failures, and includes `failures` in the JSON.
     pub fn report_failures(mut self, failures: &[String], options: Demo) -> Result<()> {
         self.set("failures", failures);
         self.print(options);

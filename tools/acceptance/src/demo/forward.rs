@@ -1,4 +1,4 @@
-//! Connects a kept city with this machine: a browser opens the shop and the console, and the servers reach Debian's mirror.
+//! Connects the city of `demo --keep` to the host: a browser opens the shop and the console, and the servers reach Debian's mirror.
 
 use std::{
     fs::File,
@@ -67,7 +67,8 @@ pub fn serve_mirror(dir: &Path) -> Result<()> {
     scp_servers::inside(Path::new("/proc/self/fd/0"), || mirror::serve(&listener, dir))
 }
 
-/// Forwards each connection of the listener that is standard input to the first address that accepts it.
+/// Accepts connections on the listening socket passed as standard input, and forwards each to the first
+/// address in `to` that accepts it.
 pub fn run(to: &[SocketAddr]) -> Result<()> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     for client in listener.incoming().flatten() {

@@ -43,7 +43,7 @@ const QUIET: Duration = Duration::from_millis(500);
 /// Which combinations of operation, process and step are tested.
 #[derive(Debug, Clone, Copy)]
 pub enum Extent {
-    /// Each operation once, with processes and steps in turn.
+    /// Tests each operation once, and rotates through the processes to kill and the steps at which to kill them.
     Sample,
     All,
 }
@@ -112,7 +112,7 @@ impl Test<'_> {
         Ok(())
     }
 
-    /// Runs one round. For each operation, `victim` returns which process to kill, and at which step.
+    /// Takes a volume through all operations once. For each operation, `victim` returns which process to kill, and at which step.
     fn play_round(&mut self, victim: impl Fn(usize) -> (Part, usize)) -> Result<()> {
         (self.round, self.pattern) = (self.round + 1, 0);
         self.volume("create otherN --size 8MiB")?;
@@ -218,7 +218,7 @@ impl Test<'_> {
     }
 }
 
-/// Steps as the servers' logs show them.
+/// The steps (starts and ends of ops) found in the servers' logs.
 struct Steps {
     logs: Vec<(&'static str, fs::File)>,
     /// The server of each step.

@@ -8,7 +8,7 @@
 //! That is the tour. `demo all` has networks, volumes and databases in place of the application.
 //!
 //! # Guarantees
-//! - What is measured is looked at from outside: VM processes are counted in the machine's process
+//! - Measurements are taken from outside: VM processes are counted in the machine's process
 //!   table over all servers' namespaces, from before the kill to the end, not asked of the city.
 //! - It fails when a promise is broken: a double run, a VM that does not come back, a node that does not
 //!   return, lists that differ. Slow numbers are marked, and do not fail: the machine may be busy.
@@ -72,9 +72,9 @@ const WATCH_AFTER: Duration = Duration::from_secs(8);
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 
 enum Play {
-    /// The part has the tour's timeline and figures.
+    /// A demo part that records its results in the same `Timeline` as the default demo (the tour).
     Tour(fn(&mut City, &mut Timeline) -> Result<()>),
-    /// The part reports its own figures.
+    /// A demo part that reports its own measurements.
     Separate(fn(&mut City, args::Demo) -> Result<()>),
 }
 
@@ -117,7 +117,7 @@ fn servers(part: Part) -> Options {
         Part::Sovereignty => 5,
         // One more server is the gateway.
         Part::Townhall => SERVERS.len() + 1,
-        // The lost servers, the new ones, and the target.
+        // Three servers that are destroyed, three replacements, and the backup target.
         Part::Disaster => 7,
         _ => SERVERS.len(),
     };
@@ -388,14 +388,14 @@ fn keep(city: City) -> Result<()> {
     Ok(())
 }
 
-/// Ends the kept city.
+/// Shuts down the city that `demo --keep` left running.
 pub fn end() -> Result<()> {
     City::kept()?.servers.end()?;
     progress!("the city is gone");
     Ok(())
 }
 
-/// Switches a server of the kept city off or on.
+/// Powers a server off or on, in the city that `demo --keep` left running.
 pub fn power(server: &str, state: args::Power) -> Result<()> {
     match state {
         args::Power::Off => City::kept()?.power_off(server),
@@ -403,7 +403,7 @@ pub fn power(server: &str, state: args::Power) -> Result<()> {
     }
 }
 
-/// Starts or ends a fault of a disk of the kept city.
+/// Starts or ends a disk fault, in the city that `demo --keep` left running.
 pub fn disk(server: &str, state: args::Disk) -> Result<()> {
     let mut city = City::kept()?;
     let server = city.servers.get(server)?;
@@ -414,7 +414,7 @@ pub fn disk(server: &str, state: args::Disk) -> Result<()> {
     }
 }
 
-/// Runs a command on a server of the kept city, with our terminal.
+/// Runs a command, attached to our terminal, on a server of the city that `demo --keep` left running.
 pub fn on(server: &str, words: &[String]) -> Result<()> {
     let city = City::kept()?;
     let words: Vec<_> = words.iter().map(String::as_str).collect();
@@ -425,7 +425,7 @@ pub fn on(server: &str, words: &[String]) -> Result<()> {
     }
 }
 
-/// Ends every kept city.
+/// Shuts down every city that `demo --keep` left running.
 pub fn end_all() -> Result<()> {
     while City::kept().is_ok() {
         end()?;
@@ -433,10 +433,10 @@ pub fn end_all() -> Result<()> {
     Ok(())
 }
 
-/// Maximum number of lines shown of each command's output.
+/// Maximum number of output lines shown for each command of the README's first session.
 const STORY_LINES_MAX: usize = 12;
 
-/// Runs the commands of the README's five-minute story, in order, on the city that the demo kept.
+/// Runs the commands of the README's first session (its `story` block) in order, on the city that `demo --keep` left running.
 pub fn story(commands: &[String]) -> Result<()> {
     let city = City::kept()?;
     if commands.is_empty() {

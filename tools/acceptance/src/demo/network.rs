@@ -26,7 +26,7 @@ use super::{
 };
 use crate::background::{Loops, lock};
 
-/// The client's address, which `office` allows.
+/// The external client's address, which the security group `office` allows.
 const CLIENT: &str = "10.77.0.200";
 /// Connect timeout, after which a connection counts as refused.
 const OPEN_WITHIN: Duration = Duration::from_millis(250);
@@ -148,7 +148,8 @@ fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) ->
     }
 }
 
-/// Checks that one address reaches guests on two servers. `db` admits only the client, so it must see the real source.
+/// Checks that one floating IP reaches guests on two servers. The VM `db` admits only the external client, so
+/// the client's source address must be preserved.
 fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let town = city.ask("n1", &["floating-ip", "create", "town"])?;
     let address = town["address"].as_str().and_then(|address| address.parse().ok());
@@ -172,7 +173,7 @@ fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let allowed =
         [format!("{} 22", scene.front.floating), "169.254.169.254 80".into(), "10.200.0.1 53".into()];
     let guests = [scene.front.inside, scene.db.inside].map(|address| address.to_string());
-    // Skip the spy's own address, which can equal a guest's because both projects use the same range.
+    // Skip the probing VM's own address, which can equal a target's because both projects use the same range.
     let guests = guests.iter().filter(|address| *address != own).map(|address| format!("{address} 22"));
     let servers =
         city.servers.servers.iter().flat_map(|server| {
@@ -270,7 +271,8 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Res
     at.map(drop).with_context(|| format!("{front} does not lead to front any more"))
 }
 
-/// Finds the namespace of the router of `front` and `db`, which is on each of their servers. The spy's is on at most one.
+/// Finds the network namespace of the router that the VMs `front` and `db` share. It exists on both of their
+/// servers, whereas the other project's router exists on at most one.
 fn shared_router(city: &mut City, scene: &Scene) -> Result<OsString> {
     let mut routers = |server: &str| -> Result<BTreeSet<OsString>> {
         let names = city.servers.get(server)?.path("/run/netns")?;

@@ -10,7 +10,7 @@ use crate::{
     progress,
 };
 
-/// Each figure, and the seeded bug that must make it fail.
+/// Each of the demo's measurements, and the seeded bug that must make it miss its goal.
 const FIGURES: [(&str, &str); 20] = [
     ("volume_acked_records", "lost-copy-awaited"),
     ("volume_lost_records", "missing-forgotten"),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::figures::{Figures, Goal, Goals, ZERO};
 use crate::progress;
 
-/// The figures of the tour and of its parts. The targets hold on an idle machine with two cores.
+/// The goals for the demo's measurements. The time targets apply to an idle machine with two cores.
 const GOALS: Goals = &[
     // Time from switching the servers on until the city survives the loss of any one of them.
     ("ready_s", Goal::Target(90.0)),
@@ -26,7 +26,7 @@ const GOALS: Goals = &[
     ("node_back_s", Goal::Any),
     // Time from a guest's boot on another server until a client reaches its floating IP.
     ("floating_ip_gap_s", Goal::Target(1.0)),
-    // The longest time for which a client did not reach a VM on another server than the one that died.
+    // The longest time for which a client could not reach a VM on a surviving server.
     ("others_outage_s", Goal::Target(1.0)),
     // The longest time without a new record after a replica's server was killed.
     ("replica_pause_s", Goal::Target(1.0)),
@@ -49,13 +49,13 @@ const GOALS: Goals = &[
     ("restart_vms_moved", ZERO),
     // Forbidden addresses that a VM of another project reached.
     ("tenant_leaks", ZERO),
-    // Allowed addresses that the same VM reached, as a control.
+    // Allowed addresses that the other project's VM reached. This is a positive control for `tenant_leaks`.
     ("probes_allowed", Goal::AtLeast(1)),
     // Records that were acknowledged to the guest as durable.
     ("volume_acked_records", Goal::AtLeast(1000)),
     // Acknowledged records that are missing at the end.
     ("volume_lost_records", ZERO),
-    // Records that the old guest wrote after its successor had begun.
+    // Records that the guest on the lost server wrote after the VM had restarted elsewhere.
     ("old_epoch_writes", ZERO),
     // Rows that were acknowledged to the client as committed.
     ("pg_acked_rows", Goal::AtLeast(1000)),

@@ -25,7 +25,7 @@ use super::{
 
 /// Number of records before the first server failure, between the two failures, and after the second.
 const RECORDS: [usize; 3] = [450, 200, 450];
-/// How long the old server is given to write something.
+/// How long the resumed server's outdated guest gets to attempt a write, which must be fenced.
 const AWAKE: Duration = Duration::from_secs(5);
 
 /// The VM that writes records.
@@ -101,7 +101,7 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
     volume(&["revert", "extra", "friday"])?;
-    // The second revert is to the snapshot that the volume already stems from.
+    // Write and revert again, to test a revert to the snapshot on which the volume is already based.
     volume(&["attach", "extra", "ledger"])?;
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
@@ -135,7 +135,7 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     Ok(())
 }
 
-/// Freezes the VM's server, which the others cannot distinguish from its death.
+/// Freezes the VM's server. To the other servers, this looks the same as a crash.
 fn lose_the_server(
     city: &mut City,
     timeline: &mut Timeline,
@@ -163,7 +163,8 @@ fn lose_the_server(
 
 /// Resumes the frozen server, whose guest does not know that it has been replaced.
 fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<()> {
-    // Resume these first, because the kernel sends SIGHUP to stopped processes whose parent exits.
+    // Resume the volume's processes before `scpd` is killed, because the kernel sends SIGHUP to stopped
+    // processes whose parent exits.
     for part in [Part::Copy, Part::Gate, Part::Head] {
         city.servers.get(home)?.wake(part)?;
     }

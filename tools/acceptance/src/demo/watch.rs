@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub struct Sightings {
     /// When each process was first seen: by pid, with the server's name.
     pub first: BTreeMap<u32, (Instant, String)>,
-    /// How often a scan found several processes, after one that found at most one.
+    /// How many times the VM began to run twice: scans that found several processes when the previous scan had found at most one.
     pub double_runs: u64,
     /// Number of scans.
     pub looks: u64,
@@ -70,8 +70,8 @@ impl ProcessWatch {
             // Skip a failed scan; the next one follows shortly.
             let Ok(processes) = vm_processes() else { return };
             let mut ours: Vec<_> = processes.into_iter().filter(|process| process.uuid == uuid).collect();
-            // A live migration has two processes, of which only one may run the guest. The second pass drops a source
-            // that was read just before the handover.
+            // During a live migration there are two QEMU processes, so count only those that run the guest.
+            // Filter twice, because a handover between the two checks of one pass makes both appear to run.
             if ours.len() > 1 && ours.iter().any(VmProcess::is_incoming) {
                 ours.retain(VmProcess::runs_guest);
                 ours.retain(VmProcess::runs_guest);

@@ -10,16 +10,16 @@ use std::{
 use anyhow::{Context, Result};
 use scp_servers::run;
 
-/// Room for kernel and initramfs several times over; a sparse file pays only for what is written.
+/// Size of the disk: several times that of the kernel and initramfs. The file is sparse, so unused space costs nothing.
 const DISK_BYTES: u64 = 64 << 20;
 const SECTOR_BYTES: u64 = 512;
-/// Where every partitioning tool puts the first partition.
+/// The conventional start of the first partition, at 1 MiB.
 const PARTITION_FIRST_SECTOR: u32 = 2048;
 const PARTITION_SECTORS: u32 = (DISK_BYTES / SECTOR_BYTES) as u32 - PARTITION_FIRST_SECTOR;
 
-/// `quiet` keeps the slow serial line free; errors still show. After a panic the kernel restarts at
-/// once, as cloud images do; a hypervisor with a pvpanic device is told first. The last three options skip work that is
-/// slow under emulation.
+/// The boot loader's configuration. `quiet` prints only errors on the slow serial console. After a panic the
+/// kernel notifies the pvpanic device, if any, and reboots immediately, as cloud images do. The last three
+/// options skip work that is slow under emulation.
 const SYSLINUX_CONFIG: &str = "\
 SERIAL 0 115200
 PROMPT 0
@@ -56,7 +56,8 @@ fn write_boot_record(raw: &Path) -> Result<()> {
     let mut record = fs::read("/usr/lib/syslinux/mbr/mbr.bin").context("syslinux' boot record is missing")?;
     record.resize(SECTOR_BYTES as usize, 0);
     let entry = &mut record[446..462];
-    // Active; the cylinder numbers say "see the sector numbers"; type 0x0e is FAT by sector numbers.
+    // 0x80 marks the partition as bootable, and type 0x0e is FAT16 with LBA. The CHS addresses have their
+    // maximum value, which means that the LBA fields apply.
     entry[..8].copy_from_slice(&[0x80, 0xfe, 0xff, 0xff, 0x0e, 0xfe, 0xff, 0xff]);
     entry[8..12].copy_from_slice(&PARTITION_FIRST_SECTOR.to_le_bytes());
     entry[12..16].copy_from_slice(&PARTITION_SECTORS.to_le_bytes());

@@ -27,14 +27,14 @@ const MODULES: [&str; 11] = [
     "nls_ascii",
 ];
 
-/// The archive, built first if this machine has none of this recipe.
+/// Returns the OVA's path, after building it if the cache has none for the current inputs.
 pub fn ova() -> Result<PathBuf> {
     let recipe = super::recipe(&[INIT, DESCRIPTOR, include_str!("foreign.rs")]);
     super::cached(&format!("foreign-{recipe}.ova"), build)
 }
 
 fn build(work: &Path) -> Result<PathBuf> {
-    // The cloud kernel has none of these drivers.
+    // Use the generic kernel, because Debian's cloud kernel lacks the SATA, e1000e and USB drivers.
     let kernel = initramfs::kernel("linux-image-amd64", &work.join("kernel"))?;
     let (root, initrd) = (work.join("root"), work.join("initrd"));
     initramfs::fill(&root, &kernel, &MODULES, INIT)?;

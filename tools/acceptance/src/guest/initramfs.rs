@@ -22,8 +22,8 @@ pub struct Kernel {
     version: String,
 }
 
-/// Modules that the guest loads, in this order; what they depend on comes along. A name that the
-/// kernel has built in is skipped.
+/// Kernel modules that the guest loads, in this order, with their dependencies. Modules that are built into
+/// the kernel are skipped.
 const MODULES: [&str; 17] = [
     "virtio_pci",
     "virtio_blk",
@@ -49,7 +49,8 @@ const ON_DEMAND: [&str; 1] = ["nfsv4"];
 
 const INIT: &str = include_str!("init.sh");
 
-/// What busybox' init keeps running after init.sh: the console's login, a shell on the screen, and what shuts down in order.
+/// The inittab for busybox init, which runs after init.sh: a login on the serial console, a shell on the
+/// screen, and the actions for a clean shutdown.
 const INITTAB: &str = "\
 ttyS0::respawn:/sbin/getty -L 115200 ttyS0 vt100
 tty1::askfirst:-/bin/sh
@@ -76,7 +77,7 @@ pub fn kernel(package: &str, into: &Path) -> Result<Kernel> {
     Ok(Kernel { image, modules, version })
 }
 
-/// Debian 13 has its modules below `/usr`, compressed with xz.
+/// Handles Debian 13's kernel package, whose modules are below `/usr` and compressed with xz.
 fn unpack_merged_modules(into: &Path) -> Result<()> {
     symlink("usr/lib", into.join("lib")).context("the link to usr/lib cannot be made")?;
     let mut find = Command::new("find");
@@ -92,7 +93,7 @@ pub fn build(root: &Path, kernel: &Kernel, initrd: &Path) -> Result<()> {
     pack(root, initrd)
 }
 
-/// What every guest has: busybox, kernel modules, and its first process.
+/// Installs the files that every guest needs into `root`: busybox, kernel modules and the init script.
 pub fn fill(root: &Path, kernel: &Kernel, modules: &[&str], init: &str) -> Result<()> {
     for dir in
         ["bin", "sbin", "usr/bin", "usr/sbin", "etc/acpi/PWRF", "root", "proc", "sys", "dev", "var/log"]
@@ -115,7 +116,7 @@ fn file(path: &Path, text: &str, mode: u32) -> Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).context("its mode cannot be set")
 }
 
-/// busybox and a link for each of its applets, where it thinks they belong.
+/// Installs busybox, and a symlink for each applet at the path that busybox lists for it.
 fn install_busybox(root: &Path) -> Result<()> {
     let own = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).exists());
     let own = own.context("busybox is not where its package puts it")?;
@@ -132,7 +133,7 @@ fn install_busybox(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A program of this machine with the libraries it is linked to.
+/// Copies one of the host's programs into `root`, with its shared libraries.
 fn install_program(root: &Path, name: &str) -> Result<()> {
     let own =
         ["/usr/sbin", "/usr/bin"].map(|dir| Path::new(dir).join(name)).into_iter().find(|path| path.exists());
@@ -140,7 +141,8 @@ fn install_program(root: &Path, name: &str) -> Result<()> {
     install_with_libraries(root, &own, &own)
 }
 
-/// qemu-ga, for user data that starts it. Its package is only unpacked: installed, it would serve this machine's hypervisor.
+/// Installs the QEMU guest agent into `root`, for user data that starts it. Its package is only unpacked,
+/// because installing it would run the agent on the host.
 fn install_agent(root: &Path) -> Result<()> {
     let unpacked = root.with_file_name("agent");
     packages::unpack("qemu-guest-agent", &unpacked)?;
@@ -158,7 +160,7 @@ fn install_with_libraries(root: &Path, program: &Path, in_guest: &Path) -> Resul
     Ok(())
 }
 
-/// The modules, what they depend on, and the index that modprobe reads.
+/// Installs the kernel modules, their dependencies, and the index that modprobe reads.
 fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()> {
     let base = kernel.modules.ancestors().nth(3).expect("it ends in lib/modules/VERSION");
     run(Command::new("depmod").arg("-b").arg(base).arg(&kernel.version))?;
@@ -172,7 +174,7 @@ fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()>
         if built_in.lines().any(|line| line.ends_with(&file)) {
             continue;
         }
-        // A name that neither is built in nor exists belongs to another kernel's configuration.
+        // Skip a module that this kernel lacks. The list also covers kernels with other configurations.
         let Some(line) =
             index.lines().find(|line| line.split(':').next().is_some_and(|path| path.ends_with(&file)))
         else {
@@ -197,7 +199,7 @@ fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()>
     file(&root.join("etc/modules"), &loaded, 0o644)
 }
 
-/// `find | cpio | zstd`, in one order and without times, so that one recipe gives one image.
+/// Packs the initramfs with `find | cpio | zstd`, in a fixed order and without timestamps, so that the build is reproducible.
 pub fn pack(root: &Path, initrd: &Path) -> Result<()> {
     let script = "find . -mindepth 1 -exec touch -h -d @0 {} + && find . -mindepth 1 | LC_ALL=C sort \
                   | cpio --quiet --create --format=newc --owner=0:0 --reproducible";

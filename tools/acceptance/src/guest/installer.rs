@@ -19,13 +19,13 @@ const INIT: &str = include_str!("installer.sh");
 const MODULES: [&str; 8] = ["ahci", "sd_mod", "sr_mod", "e1000e", "isofs", "efivarfs", "button", "evdev"];
 const OPTIONS: &str = "console=ttyS0,115200 quiet panic=-1 random.trust_cpu=on tsc=unstable";
 
-/// The ISO image, built first if this machine has none of this recipe.
+/// Returns the ISO image's path, after building it if the cache has none for the current inputs.
 pub fn iso() -> Result<PathBuf> {
     super::cached(&format!("installer-{}.iso", super::recipe(&[INIT, include_str!("installer.rs")])), build)
 }
 
 fn build(work: &Path) -> Result<PathBuf> {
-    // The cloud kernel has neither driver.
+    // Use the generic kernel, because Debian's cloud kernel lacks the SATA and e1000e drivers.
     let kernel = initramfs::kernel("linux-image-amd64", &work.join("kernel"))?;
     let (root, initrd) = (work.join("root"), work.join("initrd"));
     initramfs::fill(&root, &kernel, &MODULES, INIT)?;

@@ -60,7 +60,7 @@ fn recipe(own: &[&str]) -> String {
     format!("{:012x}", hasher.finish() & 0xffff_ffff_ffff)
 }
 
-/// Returns the image's path, after building it if the cache has none for this recipe.
+/// Returns the guest image's path, after building it if the cache has none for the current inputs.
 pub fn image() -> Result<PathBuf> {
     cached(&format!("guest-{}.qcow2", recipe(&[include_str!("init.sh")])), build)
 }
@@ -89,7 +89,7 @@ fn build(work: &Path) -> Result<PathBuf> {
     disk::build(work, &kernel.image, &initrd)
 }
 
-/// Builds servers that have the programs, and the image as `guest.qcow2` in their share.
+/// Builds test servers with the given binaries, and puts the guest image into their shared directory as `guest.qcow2`.
 pub fn city(binaries: &Binaries, options: &Options) -> Result<City> {
     let (image, city) = (image()?, City::build(binaries, options)?);
     fs::copy(image, city.share().join("guest.qcow2")).context("the guest image cannot be copied")?;

@@ -59,7 +59,7 @@ fn job() -> Result<String> {
     cargo::use_programs_of_tests();
     let scpd = cargo::build_binaries()?.scpd;
     let programs = scpd.parent().context("scpd is in no directory")?;
-    // The driver does not use Open vSwitch in the first ten seconds after a boot.
+    // Sleep first, because the network driver does not use Open vSwitch in the first ten seconds after a boot.
     let mut job = format!(
         "modprobe -a openvswitch wireguard\nsleep 10\nexport SCP_BINARIES='{}'\n",
         programs.display()

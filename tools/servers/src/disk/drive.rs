@@ -19,12 +19,13 @@ use crate::{now, pause};
 
 /// The magic number and block type with which a commit block of ext4's journal starts.
 const COMMIT_BLOCK: [u8; 8] = [0xc0, 0x3b, 0x39, 0x98, 0, 0, 0, 2];
-/// A waiting flush notices a lower delay after this time.
+/// Interval at which a delayed flush checks whether the configured delay has been lowered.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Serves the image in the current directory, on the FUSE connection that is the standard input.
 pub fn serve() -> Result<()> {
-    // The drive's allocations must not wait for writes that it executes itself. A container may not permit this.
+    // Mark this process as an I/O flusher, so that its memory allocations do not wait for writeback that it
+    // must execute itself. Ignore a failure, because a container may not permit this.
     let _ = rustix::process::configure_io_flusher_behavior(true);
     let image = File::options().read(true).write(true).open(IMAGE).context("there is no disk image here")?;
     let connection = io::stdin().as_fd().try_clone_to_owned()?;
@@ -37,7 +38,8 @@ fn delay() -> Duration {
 
 struct Drive {
     image: File,
-    /// A sync that commits the journal flushes before and after the commit block. Only the first flush is delayed.
+    /// Whether an ext4 journal commit block was written since the last flush. One sync flushes both before
+    /// and after that block, so the second flush is not delayed.
     has_committed: bool,
 }
 
@@ -104,13 +106,14 @@ impl Filesystem for Drive {
         }
     }
 
-    /// The image itself needs no sync, because this machine keeps its power.
+    /// Only delays the reply. The image file needs no real sync, because power cuts are simulated and the host keeps running.
     fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
         let started = now();
         if std::mem::take(&mut self.has_committed) || delay().is_zero() {
             return reply.ok();
         }
-        // Every `mount -o loop` of the machine requests the attributes of every loop device's file, and must not wait.
+        // Wait on another thread, so that `getattr` is still served: every `mount -o loop` on the host
+        // queries the backing files of all loop devices.
         std::thread::spawn(move || {
             while let Some(left) = delay().checked_sub(started.elapsed()) {
                 pause(left.min(POLL_INTERVAL));

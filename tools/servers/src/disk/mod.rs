@@ -35,7 +35,7 @@ const BLOCK_BYTES: u64 = 4096;
 const MKFS_OPTIONS: &str = "-q -F -t ext4 -b 4096 -m 0 -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
 const DATA: &str = "/var/lib/scp";
 
-// Files in the server's directory.
+// Names of the emulated disk's files in the server's directory.
 const IMAGE: &str = "disk.img";
 const DELAY_MS: &str = "disk.delay-ms";
 const DRIVE_COMMAND: &str = "disk.command";
@@ -64,8 +64,9 @@ impl Server {
         self.disks().join(DRIVE_COMMAND).exists()
     }
 
-    /// Mounts the disk, and returns the drive's process. That runs in the switch's network namespace, so it ends with
-    /// the run and does not belong to the server. It has the highest priority, because a real drive needs no processor.
+    /// Mounts the disk, and returns the FUSE process that emulates the drive. The process runs in the
+    /// bridge's network namespace, so it is cleaned up with the test run but is not one of the server's
+    /// processes. It has the highest priority, because a real drive does not compete for the CPU.
     pub(crate) fn mount_own_disk(&self) -> Result<Child> {
         let connection = File::options().read(true).write(true).open("/dev/fuse");
         let connection = connection.context("/dev/fuse cannot be opened")?;
@@ -92,7 +93,7 @@ impl Server {
     /// Kills the drive, and waits until no write can reach the image.
     pub(crate) fn kill_drive(&self) -> Result<()> {
         let Some(pid) = run::read_process(&self.disks().join(DRIVE_PID)) else { return Ok(()) };
-        // The drive may be ending already.
+        // Ignore an error: the drive's process may already have exited.
         let _ = Pid::from_raw(pid.try_into()?).map(|pid| kill_process(pid, Signal::KILL));
         let has_ended = || (!Path::new(&format!("/proc/{pid}/exe")).exists()).then_some(());
         wait_until(Duration::from_secs(20), has_ended).context("the drive does not end")
@@ -140,7 +141,7 @@ impl Server {
     pub fn free_disk(&self) -> Result<()> {
         match fs::remove_file(self.filler()?) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-            // ext4 reuses freed blocks only after a commit of its journal.
+            // Sync, because ext4 reuses freed blocks only after a journal commit.
             Ok(()) | Err(_) => Ok(File::open(self.path(DATA)?)?.sync_all()?),
         }
     }

@@ -49,7 +49,7 @@ fn run(steps: &[&TestStep]) -> Result<()> {
     let has_cities = steps.iter().any(|step| step.0 != QUICK.0);
     if has_cities {
         packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Runtimes, Step::Servers])?;
-        // End any cities that an interrupted run has kept.
+        // Shut down any cities that an interrupted test run has left running.
         demo::end_all()?;
     }
     let (first, later): (Vec<&TestStep>, Vec<_>) = steps.iter().partition(|step| ALONE.contains(&step.0));

@@ -19,7 +19,7 @@ const SLOWEST: usize = 10;
 /// The seconds and the name of each test that has passed.
 static TIMES: Mutex<Vec<(f64, String)>> = Mutex::new(Vec::new());
 
-/// Whether the step `lints` follows. It can then start beside the tests, once they are compiled.
+/// Whether this run includes the step `lints`. If so, clippy can start in the background once the tests are compiled.
 pub static ARE_LINTS_DUE: AtomicBool = AtomicBool::new(false);
 
 /// The numbers of passed and failed tests.
@@ -85,7 +85,8 @@ pub fn time_line(seconds: f64, name: &str) -> String {
 #[derive(Debug)]
 pub struct Failed(pub Counts, Vec<Failure>);
 
-/// A failed test with the beginning of its output, which the end of the run repeats: CI keeps only the end of a long log.
+/// A failed test with the start of its output. Failures are printed again at the end of the run, because CI
+/// keeps only the end of a long log.
 #[derive(Debug)]
 struct Failure {
     name: String,

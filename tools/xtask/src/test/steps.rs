@@ -40,15 +40,15 @@ pub const STEPS: &[TestStep] = &[
     ("console", || demo::browser::check().map(|()| ONE_PASSED)),
 ];
 
-/// These steps use both cores, and run first.
+/// Steps that run first and one at a time, because each uses both cores of the test machine.
 pub const ALONE: [&str; 3] = ["verify", "tests", "lints"];
 
-/// These steps keep no city, and run beside the steps that are in no list: a city mostly waits, and two cores carry two of them.
-/// Both sequences should take about equally long.
+/// Steps that run in parallel with the remaining steps (those in neither `ALONE` nor `LAST`), and leave no city running. A test
+/// city mostly waits, so two cores suffice for two cities. Both sequences should take about equally long.
 pub const BESIDE: [&str; 1] = ["chaos"];
 
-/// These steps run last, and alone. The demo boots an emulated guest while its customers use the shop. The guest has a tenant's
-/// priority, so the daemons of a second busy city would leave it almost no processor time.
+/// Steps that run last, with nothing in parallel. The demo boots an emulated guest while customers use the shop. That
+/// guest has the low CPU priority of tenant workloads, so the daemons of a second busy city would starve it.
 pub const LAST: [&str; 3] = ["demo", "story", "console"];
 
 /// Steps that only `cargo xtask nightly` runs, because stronger regular tests mostly cover them.

@@ -10,7 +10,7 @@ use scp_acceptance::{
 
 use super::runner::{Counts, ONE_PASSED, run_counted};
 
-/// The crates whose tests start no server, mount nothing and change no owner.
+/// The crates whose tests need no root privileges: they start no server, mount nothing and change no file's owner.
 const UNPRIVILEGED: &str =
     "model codec state scheduler agent raft mesh client cluster server openstack api package chronicle";
 
@@ -47,14 +47,15 @@ pub fn tests() -> Result<Counts> {
     for test in tunnels::KERNEL_TESTS {
         match has_nextest {
             true => command.args(["--skip", test]),
-            // Pass one argument, because our own harnesses would mistake a separate value for a filter.
+            // Pass the flag and its value as one argument, because our custom test harnesses would mistake a
+            // separate value for a test filter.
             false => command.arg(format!("--skip={test}")),
         };
     }
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
 }
 
-/// The tests of instances, shares and the router that take long, or install from registries.
+/// Runs the tests of instances, shares and the router that are slow, or that download from package registries.
 pub fn slow_drivers() -> Result<Counts> {
     packages::install(&[Step::Debian])?;
     let tests = ["--test", "instances", "--test", "shares", "--test", "router"];
@@ -104,33 +105,37 @@ pub fn two_cities() -> Result<Counts> {
 
 /// Seeds that once failed, and take too long for `sim/tests/seeds.rs`.
 const LONG_SEEDS: [&str; 11] = [
-    // A seal lay across two sectors, and power was lost with one of them written: the segment counted as damaged.
+    // Regression: a power cut tore a seal (the Raft log's sync marker) that spanned two sectors, and the
+    // segment was wrongly reported as corrupt.
     "18",
-    // A new leader planned before it had applied what the one before committed last, and evacuated a node of several
-    // that had vanished.
+    // Regression: a new leader ran the scheduler before it had applied its predecessor's last commits, and
+    // evacuated one of several nodes that had failed together.
     "5039",
-    // A broken server had the only copy of a disk: the simulator removed it before the VM's deletion was through.
+    // Regression: the simulator removed a failed server that had the only replica of a VM's disk, before that
+    // VM's deletion had finished.
     "700000",
-    // A volume got a new head on a node that was down, and still had to end the old one.
+    // Regression: a volume's new head was placed on a node that was down and still had to stop the old head.
     "700057",
-    // A node began to lead while its clock was months ahead, and waited for that day before it declared anybody down.
+    // Regression: a node became leader while its clock was months ahead, and then marked no node down until that date.
     "700152", // The same with the pause before a crashed VM is started again.
     "700154",
-    // Two nodes led one term, one after the other: leaders are ordered by term and node, and the later one
-    // outranks the earlier. What a term promises is told in docs/decisions/0017.
+    // Two nodes led the same term in succession. That is allowed: leaders are ordered by term and node, and
+    // the later one ranks higher. See docs/decisions/0017 for what a term guarantees.
     "22",
-    // A leader that was cut off held more than a snapshot's worth of entries that nobody committed, and took
-    // the same snapshot again and again.
+    // Regression: a partitioned leader's uncommitted entries exceeded the snapshot threshold, so it took the
+    // same snapshot in a loop.
     "97",
-    // Power failed while a process started: the simulator took that for a start that failed.
+    // Regression: the simulator mistook a power cut during a process's startup for a startup failure.
     "5362",
-    // VMs left a node that was drained while it was silent, though another one had vanished with it.
+    // Regression: VMs were evacuated from an unresponsive node that was being drained, although evacuation
+    // should have waited because a second node had failed with it.
     "188",
-    // A node was declared up, and off for long when that was committed: the simulator took it for a mistake.
+    // Regression: a node had long been off when the command that marked it up was committed, and the
+    // simulator wrongly reported a violation.
     "5822",
 ];
 
-/// Among them are seeds that once failed, and take too long without optimisation:
+/// Runs the simulator on many seeds, including these regression seeds, which are too slow without optimisation:
 /// - 800336, 800396, 801384: the simulator put back a copy of a disk that it had damaged.
 /// - 800617, and 40 with databases: a simulated driver obeyed an old order to remove a head.
 /// - 800876: a primary without replicas went on waiting for one when it was to be alone.

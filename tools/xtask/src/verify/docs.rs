@@ -124,7 +124,7 @@ pub fn documented_tasks_exist(tree: &Tree) -> Findings {
     findings
 }
 
-/// The README's five-minute story: the commands of the block that begins with ```sh story.
+/// Extracts the commands of the README's first session, from the code block tagged `sh story`.
 pub fn story(readme: &str) -> Vec<String> {
     let block = readme.lines().skip_while(|line| line.trim() != "```sh story").skip(1);
     let lines = block.take_while(|line| line.trim() != "```");

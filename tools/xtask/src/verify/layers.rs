@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::Findings;
 
-/// A crate, and the crates of ours that it may depend on. A missing crate may depend on none.
+/// Each crate, with the workspace crates that it may depend on. An unlisted crate may depend on none.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-model", &["scp-codec"]),
     ("scp-codec", &[]),
@@ -135,18 +135,18 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-xtask", &["scp-servers", "scp-acceptance"]),
 ];
 
-/// Crates without I/O, clock or randomness, and all that they may use from outside.
+/// The crates without I/O, clock or randomness. `PURE_MAY_USE` lists the only third-party crates that they may use.
 const PURE: [&str; 4] = ["scp-model", "scp-state", "scp-scheduler", "scp-agent"];
 const PURE_MAY_USE: [&str; 9] =
     ["bytes", "serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
 
-/// Dependencies that point the wrong way, from `cargo metadata`.
+/// Finds dependencies that violate the layering, in the output of `cargo metadata`.
 pub fn directions(metadata: &Value) -> Findings {
     let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
     packages.iter().flat_map(|package| [wrong_dependencies(package), seeded_bugs(package)].concat()).collect()
 }
 
-/// Finds ways in which a build could contain seeded bugs without the simulator's feature for them.
+/// Finds dependencies and cargo features that would enable the seeded bugs in a build without the explicit `mutations` feature.
 fn seeded_bugs(package: &Value) -> Findings {
     let name = package["name"].as_str().unwrap_or_default();
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();

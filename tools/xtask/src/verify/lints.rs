@@ -1,4 +1,4 @@
-//! Runs clippy on all targets. The tests mostly wait for their servers, so clippy can use the time that they leave.
+//! Runs clippy on all targets. The tests mostly wait for their servers, so clippy can use the idle CPU time.
 
 use std::{
     io::Write,
@@ -10,7 +10,8 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use scp_acceptance::cargo::{self, cargo};
 
-/// Script that runs a command at the lowest priority. It lowers the session's too, as the kernel may schedule by session.
+/// Script that runs a command at the lowest priority. It also lowers the priority of the command's session,
+/// because the kernel may schedule by session (autogroup).
 const WHEN_IDLE: &str =
     r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec setpriv --pdeathsig TERM chrt --idle 0 "$@""#;
 

@@ -106,7 +106,7 @@ pub fn files_are_short(tree: &Tree) -> Findings {
     long_files(tree, FILE_LINES_MAX)
 }
 
-/// Files that are long, but not too long yet.
+/// Finds files that exceed the warning threshold, but not the maximum length.
 pub fn files_that_grow(tree: &Tree) -> Findings {
     let mut findings = long_files(tree, FILE_LINES_WARN);
     let too_long = files_are_short(tree);

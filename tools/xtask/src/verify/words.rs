@@ -17,7 +17,8 @@ const REFUSED: [(&str, &str); 8] = [
 /// Exempt paths: decisions are never edited, and the other two files list the refused words.
 const EXEMPT: [&str; 3] = ["docs/decisions/", "docs/glossary.md", "tools/xtask/src/verify/words.rs"];
 
-/// Refused phrases outside of code. Identifiers are not checked: released ones must stay.
+/// Finds banned phrases in documents, comments and messages. Identifiers are not checked, because released
+/// ones cannot be renamed.
 pub fn words_are_standard(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     let files = tree.rust().chain(tree.markdown());

@@ -25,16 +25,16 @@ use super::{
     Filter, FromNode, Note, ORDERS_MAX, Order, Orders, Told, WatchEnd,
 };
 
-/// Maximum events queued for one subscription's reader. Queueing as many as the node retains would not help,
-/// because the node notifies a reader that is that far behind.
+/// Maximum number of events queued for one subscription. A queue as long as the node's event history would
+/// not help, because the node reports a gap to a subscriber that is so far behind.
 pub const WAITING_MAX: usize = 4096;
 /// Maximum requests queued for the background task; further callers wait.
 const ORDERS_WAITING: usize = 64;
 /// Maximum frames that were read and not delivered yet.
 const FRAMES_WAITING: usize = 2;
 
-/// One stream to one node, for any number of subscriptions. Clones share the stream, which ends with the last
-/// clone and subscription.
+/// One stream to one node, for any number of subscriptions. Clones share the stream, which closes once all
+/// clones and subscriptions are dropped.
 #[derive(Debug, Clone)]
 pub struct WatchClient {
     wishes: mpsc::Sender<Wish>,
@@ -64,8 +64,8 @@ type Run = Arc<[Arc<Event>]>;
 struct Progress {
     /// Number of events that the client has not consumed yet.
     waiting: AtomicUsize,
-    /// The last position that the node reported while no events were queued. No more events will arrive up to
-    /// this sequence number.
+    /// The last sequence number that the node reported while this subscription's queue was empty. All
+    /// matching events up to that number have been delivered.
     upto: AtomicU64,
 }
 
@@ -124,7 +124,7 @@ pub struct Subscription {
     /// Sequence number of the last event that the client consumed.
     position: u64,
     run: Run,
-    /// Index of the next event in the run.
+    /// Index of the next event in the current batch of events.
     at: usize,
     wishes: mpsc::Sender<Wish>,
 }
@@ -170,12 +170,13 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        // If the queue is full, the task notices the drop at its next delivery.
+        // Ignore a full queue: the background task then notices that the subscription was dropped when it next delivers an event.
         let _ = self.wishes.try_send(Wish::End { id: self.it.id });
     }
 }
 
-/// Reads frames, delivers events and sends orders, until either side is done.
+/// Reads frames, delivers their events, and sends subscribe and unsubscribe requests, until the client or the
+/// node closes the stream.
 async fn carry(
     writer: WriteHalf<impl AsyncWrite + Send + 'static>,
     mut told: mpsc::Receiver<FromNode<Event>>,
@@ -252,7 +253,7 @@ impl Desk {
         std::mem::replace(&mut self.orders, rest)
     }
 
-    /// Handles a message from the node, or returns why the stream is no longer trusted.
+    /// Handles a message from the node. An error gives the reason why the stream must end.
     fn hear(&mut self, said: FromNode<Event>) -> Result<(), WatchEnd> {
         let Told { notes, audiences, events, upto } = match said {
             FromNode::Told(told) => told,
@@ -279,8 +280,8 @@ impl Desk {
         match note {
             Note::Ready { id, sequence } => {
                 let Some(answer) = self.asked.remove(&id) else { return };
-                // Each group of events has at least one, so the limit on queued events is also enough for
-                // this channel.
+                // Each channel item holds at least one event, so the limit on queued events is also a
+                // sufficient channel capacity.
                 let (runs, told) = mpsc::channel(WAITING_MAX);
                 let (end, ended) = oneshot::channel();
                 let progress = Arc::new(Progress::default());
@@ -326,21 +327,22 @@ impl Desk {
 }
 
 impl Subscriber {
-    /// Returns false if the subscriber's reader is gone, or too far behind.
+    /// Queues a batch of events for the subscriber. Returns false if the subscriber is gone or too far behind.
     fn take(&self, run: &Run) -> bool {
         let before = self.progress.waiting.fetch_add(run.len(), Ordering::Relaxed);
         before + run.len() <= WAITING_MAX && self.runs.try_send(run.clone()).is_ok()
     }
 
     fn is_upto(&self, sequence: u64) {
-        // A subscriber with queued events learns its position from the last of them.
+        // Advance the position only if the queue is empty. Otherwise the subscriber's position advances as it
+        // consumes the queued events.
         if self.progress.waiting.load(Ordering::Relaxed) == 0 {
             self.progress.upto.fetch_max(sequence, Ordering::Relaxed);
         }
     }
 }
 
-/// Dispatches an arbitrary message.
+/// Passes an arbitrary node message to a dispatcher with sample subscriptions, for fuzzing and tests.
 #[cfg(any(test, fuzzing))]
 pub(super) fn take_any(said: FromNode<Event>) {
     let mut desk = Desk::default();

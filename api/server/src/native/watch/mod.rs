@@ -77,7 +77,7 @@ impl Filter {
 enum Order {
     /// Subscribes to the events after `after`, or from now on.
     Subscribe { id: u32, filter: Filter, after: Option<u64> },
-    /// Ends a subscription. An unknown one has already ended.
+    /// Ends a subscription. An unknown id is ignored, as if that subscription had already ended.
     End { id: u32 },
 }
 
@@ -103,7 +103,7 @@ struct Told<E> {
     upto: u64,
 }
 
-/// A note about one subscription, which precedes the events of the same frame.
+/// A status message about one subscription. It takes effect before the events in the same frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Note {
     /// The subscription is active, and receives every event with a higher sequence number.

@@ -221,7 +221,7 @@ impl Session {
         }
     }
 
-    /// The events to send now. Afterwards all subscriptions are at the reported position.
+    /// Collects the events for the next frame, and advances all subscriptions to the position that the frame reports.
     fn told<'a>(&mut self, state: &'a State, identity: &Identity) -> Told<&'a Event> {
         self.end_those_left_behind(state);
         self.end_those_without_role(identity);
@@ -311,7 +311,7 @@ fn refused(problem: Problem) -> WatchEnd {
     WatchEnd::Refused(Failure::from(problem))
 }
 
-/// Describes the events that are missing from `next` on.
+/// Builds the `Gap` error for a subscription whose next event, `next`, is not retained.
 fn gap(state: &State, next: u64) -> WatchEnd {
     let sequence = state.next_event.saturating_sub(1);
     WatchEnd::Gap { asked: next.saturating_sub(1), oldest: oldest(state), sequence }

@@ -45,7 +45,7 @@ impl Adapter<'_> {
         self.request.purpose == Purpose::Proof
     }
 
-    /// Whether a copy is in the networks of its original.
+    /// Whether the restored copy is attached to the same networks as the original.
     fn shares_networks(&self) -> bool {
         !self.is_proof() && !self.request.is_of_project()
     }
@@ -123,8 +123,8 @@ impl Adapter<'_> {
             SavedSpec::Resource(Spec::Volume(volume)) => {
                 volume.share.iter_mut().filter(|_| self.shares_networks()).for_each(|it| it.address = None);
                 if self.is_proof() {
-                    // Tie the disk to the test VM. A running VM is deleted only after the operation's undo,
-                    // and then takes its disks with it.
+                    // Make the test VM own the disk, so that the disk is deleted with the VM. The operation's
+                    // cleanup alone is not enough, because a running VM is deleted only after that cleanup.
                     let vm = volume.vm.filter(|vm| Subject::Vm(*vm) == self.request.object.subject);
                     (volume.replicas, record.made_for) = (1, vm);
                 }
@@ -191,8 +191,8 @@ impl Adapter<'_> {
         }
     }
 
-    /// The addresses at which a restored copy could reach the databases of the original project. A test
-    /// restore's networks have no router.
+    /// Returns the addresses at which a restored copy could reach the original project's databases. Empty for
+    /// a test restore, whose networks have no router.
     fn addresses_of_databases(&self) -> Vec<IpAddr> {
         let (state, mut all) = (&self.run.call.state, Vec::<IpAddr>::new());
         for resource in state.resources_and_trash_of(Kind::Database) {
@@ -209,8 +209,8 @@ impl Adapter<'_> {
         all
     }
 
-    /// Disables a copy's workers, which would repeat the original's queued jobs. A Compose file does not say
-    /// which services are workers.
+    /// Removes the background workers from a restored copy, because they would run the original's queued jobs again. A Compose
+    /// file does not say which services are workers, so an application with several Compose services is left stopped instead.
     fn disable_workers(&self, name: &Name, app: &mut App) {
         if !app.template.program.is_composed() {
             for worker in take(&mut app.template.program.services).into_keys() {
@@ -226,7 +226,7 @@ impl Adapter<'_> {
     }
 
     fn copy_app(&self, name: &Name, app: &mut App) {
-        // An application that had no host name gets none.
+        // Omit the default route if the original application had no host name.
         let omits_default_route =
             self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
         app.site = Site { omits_default_route, ..copy_site(&app.site) };
@@ -290,7 +290,8 @@ impl Adapter<'_> {
             annotations.display_name.take_if(|it| it.stands_for != record.name);
         }
         match (&mut record.spec, subject) {
-            // cloud-init takes a VM with another id for a new one, and would set it up again.
+            // If the id of the VM or its root disk changes, cloud-init treats the VM as new. Clear the
+            // first-boot settings, so that they are not applied again.
             (SavedSpec::Vm { spec, control }, _)
                 if control.root.is_some_and(|id| {
                     (self.present(subject), self.id(Kind::Volume, id)) != (subject, id)

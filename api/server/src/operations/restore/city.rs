@@ -1,6 +1,6 @@
 //! The recovery: one operation that restores all lost objects in place.
 //!
-//! Each round takes the [plan](scp_state::State::recovery_plan) from the state, so a later attempt or a repeat continues with what
+//! Each pass takes the [plan](scp_state::State::recovery_plan) from the state, so a later attempt or a repeat continues with what
 //! is still lost. If only another node may read a repository, the runner hands the operation over to that node.
 //!
 //! # Failure paths
@@ -42,10 +42,12 @@ use crate::{
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Delay between attempts, each of which starts restic.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// Up to this many attempts hand over to another node as soon as an object needs that. Later attempts finish
-/// their own objects first, because the number of attempts is limited.
+/// During this many initial attempts, the runner hands the operation over as soon as an object must be
+/// restored by another node. Each handover uses up one of a limited number of attempts, so later runners
+/// first finish the objects that they can restore themselves.
 const EAGER_ATTEMPTS: u32 = 4;
-/// Maximum number of recorded reasons. Further failures are only named, so that the record stays small.
+/// Maximum number of failed objects whose reasons are recorded. For further ones only the name is recorded,
+/// to keep the operation's record small.
 const REASONS_MAX: usize = 10;
 const REASON_CHARS_MAX: usize = 500;
 const FAILED: &str = "failed";
@@ -133,8 +135,8 @@ impl Recovery<'_> {
             if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
                 return self.hand_over(node).await;
             }
-            // End the target's pending recovery once its repositories are listed. The restored services need
-            // new backups, even while other objects still wait.
+            // Clear the backup target's pending-recovery state as soon as its repositories have been listed.
+            // That lets new backups of the restored services start, even while other objects still wait.
             let pending = self.run.call.state.backups.lineage.recovery.clone();
             let is_unlisted = |key: &RepositoryKey| Some(&key.target) == pending.as_ref();
             let is_early =

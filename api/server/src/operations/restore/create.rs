@@ -37,7 +37,7 @@ pub(super) struct Creation {
     pub commands: Vec<Command>,
     /// A call for dry runs, whose copy of the state has the commands applied.
     pub trial: Call,
-    /// The images whose data the restored volumes have without a link to them.
+    /// Base images that the project cannot use. The restored volumes contain a copy of their data, but do not reference them.
     pub copied: Vec<Subject>,
 }
 
@@ -55,8 +55,9 @@ fn is_optional(record: &SavedRecord) -> bool {
     }
 }
 
-/// Gives a new project the policies of the other projects whose data it gets. A refusal would be final, because the
-/// project has no rules that an administrator could tighten first.
+/// Makes a newly created project inherit the data policies of other projects whose data is restored into it.
+/// Otherwise the policy check would refuse the restore with no remedy, because an administrator cannot
+/// tighten the rules of a project that does not exist yet.
 fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) {
     let (state, project) = (&run.call.state, selection.project);
     let images = selection.new.iter().filter_map(|it| match &it.spec {
@@ -99,8 +100,8 @@ fn addresses(spec: &Spec) -> Vec<String> {
     all
 }
 
-/// Commits a restore's commands. The `copied` data is listed for its owners once the project exists, and before
-/// its objects, which a later attempt would skip.
+/// Commits a restore's commands, and records for the owners of the `copied` images that `project` has their data. That record is
+/// written after the project is created but before its objects, because a later attempt skips existing objects and would miss it.
 pub(super) async fn commit(
     run: &mut Run,
     commands: Vec<Command>,
@@ -186,8 +187,8 @@ impl Creation {
         loaded: &Loaded,
     ) -> Result<(), Problem> {
         let original = selection.original(record.subject);
-        // A disk that was never written needs no data from the backup: it is not in there, and equals its
-        // image.
+        // Fill a volume only if the backup contains it. A disk that was never written is not backed up,
+        // because it equals its image.
         let fills = matches!((original, loaded.sources.get(&original)),
             (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
         let (mut command, mut details) = self.command(record, selection)?;
@@ -203,7 +204,7 @@ impl Creation {
                     let (call, project) = (&self.trial, selection.project);
                     let image = it.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
-                    // Another project's policy must not block the test of a backup.
+                    // Skip the policy check for a test restore, which another project's data policy must not block.
                     if let Some(id) = image
                         && !run.record().is_some_and(|it| it.work.is_proof())
                     {
@@ -280,8 +281,8 @@ impl Creation {
         Ok(id)
     }
 
-    /// Returns the change that adds references to objects created after this one: a new security group's
-    /// rules, or an unused floating IP's new ports.
+    /// Returns a follow-up change that adds the references to objects created later in the restore: a new
+    /// security group's rules, or an unused floating IP's new ports.
     fn late_change(&self, record: &SavedRecord, selection: &Selection) -> Option<ChangeResource> {
         let (Subject::Resource(key), SavedSpec::Resource(saved)) = (record.subject, &record.spec) else {
             return None;

@@ -1,8 +1,8 @@
 //! Steps that fill one volume, VM, database or image from a backup.
 //!
 //! A step does nothing for an object that has data, so a later attempt repeats all of them. A failed step leaves its object lost,
-//! and another backup can be tried; after a [temporary](is_temporary) failure a volume keeps its cursor. Steps count progress, and
-//! the caller sets the total. The caller also authorises the reading of the backup.
+//! and another backup can be tried; after a [temporary](is_temporary) failure a volume keeps its resume offset. Steps
+//! count progress, and the caller sets the total. The caller also authorises the reading of the backup.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -38,11 +38,11 @@ use crate::{
     v1::Problem,
 };
 
-/// Interval at which the cursor is saved. An interruption repeats at most this much work.
+/// Interval at which the cursor, the offset for resuming the restore, is saved. An interruption repeats at most this much work.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for the volume's head to start. It is longer than the failover of a replica's server.
 pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(600);
-/// Writing a backup into a volume fails after this many consecutive heads have made no progress.
+/// Restoring a volume fails after this many consecutive tries without progress. Each try starts a new volume head.
 const HEADS_MAX: u32 = 5;
 
 /// A repository that is open on this node. All its backups share one process of restic.
@@ -160,7 +160,8 @@ pub async fn fill_volume(
     fill_from(run, id, Digest(hash.finalize().into()), size, &read).await
 }
 
-/// Returns the amount of data before a cursor, and the data from there on.
+/// Reads a backed-up volume from a given offset. Returns the number of data bytes before that offset, and a
+/// stream of the remaining data.
 type ReadFrom<'a> = &'a (dyn Fn(u64) -> io::Result<(u64, Extents)> + Sync);
 
 /// Writes the data from `read` into a new or lost volume. `source` identifies that data.
@@ -187,7 +188,7 @@ struct VolumeFill<'a> {
     read: ReadFrom<'a>,
     id: ResourceId,
     size: VolumeSize,
-    /// The operation's progress without this volume.
+    /// Bytes that the operation had counted as progress before it started on this volume.
     counted_before: u64,
 }
 
@@ -263,7 +264,8 @@ impl VolumeFill<'_> {
     }
 }
 
-/// Fills a VM's disks, and restores its firmware together with its root disk. `disks` maps ids in the backup to present ones.
+/// Restores the data of a VM's disks, and its firmware state together with the root disk. `disks` maps volume
+/// ids in the backup to current ids.
 pub async fn fill_vm(
     run: &mut Run,
     source: &Source,
@@ -325,8 +327,8 @@ async fn start_database(
     await_start(run, id).await
 }
 
-/// Abandons this operation's restore of the database, if one is in progress. It is no error if the database
-/// starts first.
+/// Abandons this operation's restore of the database, if one is in progress. Also succeeds if the database
+/// starts before the restore can be abandoned.
 async fn abandon_own(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
     renew(run).await?;
     if !is_restoring(run, id) {

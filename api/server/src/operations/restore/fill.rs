@@ -51,9 +51,9 @@ pub(super) fn lacks_data(state: &State, subject: Subject) -> bool {
     }
 }
 
-/// Lists an object's images, VMs, volumes and databases that lack their data, in that order. This restores a
-/// VM's firmware before the disks whose return starts the VM, and lets databases accept clients as late as
-/// possible.
+/// Lists an object's images, VMs, volumes and databases that lack their data, in that order. A VM starts as
+/// soon as its disks are restored, so its firmware must come first. Databases come last, so that they accept
+/// clients as late as possible.
 pub(crate) fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
     let Some(project) = state.project_of(subject) else { return Vec::new() };
     let parts = state.saved_settings(project).around(&[subject], |_| true).objects;
@@ -78,7 +78,7 @@ impl Fills {
         warn_of_omitted(run, request, loaded);
         let mut lost = lost_parts(state, selection.root);
         lost.retain(|it| state.restorer_of(*it).is_none_or(|it| it.id == operation));
-        // A new VM needs its firmware even if its disks have outlived it.
+        // Include every recreated VM, because its firmware state must be restored even if its disks still exist.
         lost.extend(selection.new.iter().map(|it| it.subject).filter(|it| matches!(it, Subject::Vm(_))));
         lost.sort();
         lost.dedup();
@@ -172,8 +172,8 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     }
 }
 
-/// Checks that the project's data is allowed on this node. For a deleted project, the rules were still
-/// unknown when this node was chosen as runner.
+/// Checks that the project's data rules allow its data on this node. A deleted project's rules are only in
+/// the backup, so they could not be checked when this node was chosen as runner.
 fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
     let here = trial.made(trial.state.nodes.get(&trial.cluster().node()))?;
     let ban = feasibility::ban_of_new_image(&trial.state, selection.project, Visibility::Private, here);

@@ -56,8 +56,8 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     serde_json::from_slice(&json).map_err(malformed)
 }
 
-/// Reads a resource's settings from its newest backup. Damage in that backup must not prevent restoring an
-/// older one.
+/// Reads a resource's settings from its newest backup. This is best effort, because damage in that backup
+/// must not prevent restoring an older one.
 async fn newest_spec(
     repository: &Repository,
     state: &State,
@@ -89,7 +89,8 @@ impl Loaded {
                 loaded.add(state, request, point).await?;
             }
         }
-        // An older backup must not bring back withdrawn roles, or weaker rules.
+        // Use the project's latest known settings, so that restoring an older backup does not bring back
+        // revoked roles or weaker rules.
         let (owner, mut project) = (Subject::Project(request.project), state.saved_project(request.project));
         if project.is_none() {
             let newest = call.made(entries(state, request).into_iter().max_by_key(|it| it.backup.at))?;
@@ -136,8 +137,8 @@ impl Loaded {
         }
     }
 
-    /// Loads the settings of a restore point. A service gets the settings from the same point in time as its
-    /// data. Other objects keep the first settings that were read.
+    /// Loads the settings saved in a restore point. A service gets its settings from the same restore point
+    /// as its data. For any other object that appears in several restore points, the first one loaded wins.
     async fn add(&mut self, state: &State, request: &Request, point: &Point) -> Result<(), Problem> {
         let (repository, mut sources) = (state.backups.repositories.get(&request.repository()), Vec::new());
         for text in &point.snapshots {
@@ -169,7 +170,7 @@ impl Loaded {
         Ok(())
     }
 
-    /// A backup of the project that has the image.
+    /// Finds a backup of the project that contains the image.
     pub async fn with_image(
         &self,
         state: &State,

@@ -65,8 +65,8 @@ pub(crate) struct Request {
     object: SavedObject,
     purpose: Purpose,
     point: Point,
-    /// The restore points of parts that are backed up separately. The first point that includes a share or a
-    /// database determines the time to which it is restored.
+    /// Restore points for the object's services that are backed up separately. If several include the same
+    /// share or database, the first determines the time to which it is restored.
     services: Vec<Point>,
 }
 
@@ -127,7 +127,8 @@ impl Request {
         self.object.kind == SavedKind::Project
     }
 
-    /// The operation's record, without its parameters. It belongs to the city if it creates a project.
+    /// Builds the operation's record, without its parameters. An operation that creates a new project belongs
+    /// to the city instead of a project.
     pub(crate) fn work(&self, call: &Call) -> Workflow {
         let (owner, SavedObject { subject, name, kind, .. }) = (Subject::Project(self.project), &self.object);
         let restore = |name: &Name| workflow::new(call, RESTORE_KIND, owner, name.clone());
@@ -231,7 +232,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     Ok(selection.root)
 }
 
-/// Adds a note, unless an earlier attempt has.
+/// Adds a message for the user to the operation's report, unless an earlier attempt has already added it.
 fn note(run: &Run, text: String) {
     let is_known = run.live.borrow().report.notes.contains(&text);
     if !is_known {

@@ -22,8 +22,8 @@ use crate::{
 /// Interval between searches for due test restores. It is long because each search reads the entire catalog.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-/// Starts due test restores (proofs), one at a time, while this node is the leader. They run as this server's
-/// root.
+/// Starts due test restores (proofs), one at a time, while this node is the leader. They run with the
+/// identity of this server's root user.
 pub(crate) async fn start_due(server: Server) {
     loop {
         sleep(INTERVAL).await;
@@ -61,7 +61,7 @@ fn next(state: &State, now: Timestamp) -> Option<Request> {
     Some(Request::new(state, &point, None, Purpose::Proof))
 }
 
-/// Records the outcome unless another attempt follows, and returns it.
+/// Records a test restore's outcome, unless it is a temporary failure that will be retried. Returns the outcome.
 pub(super) async fn record(
     run: &Run,
     request: &Request,
@@ -72,8 +72,8 @@ pub(super) async fn record(
     if !is_last && outcome.as_ref().is_err_and(data::is_temporary) {
         return outcome;
     }
-    // This update fails if the operation was cancelled. The report below does not check that, and a
-    // cancellation must not be recorded as a failed backup.
+    // Commit an empty progress update, which fails if the operation was cancelled. The result report below
+    // has no such check, and would record a cancellation as a failed backup.
     run.update(OperationUpdate::Progress(Default::default())).await?;
     let outcome = outcome.map_err(|it| match it.code == Code::NoRoom.text() {
         true => Problem { detail: format!("the city has no room for the test: {}", it.detail), ..it },

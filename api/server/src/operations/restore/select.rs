@@ -23,11 +23,11 @@ pub(super) struct Selection {
     /// The restored object.
     pub root: Subject,
     pub project: ProjectId,
-    /// The present id of each saved object.
+    /// Maps each object's id in the backup to its id after the restore.
     pub ids: BTreeMap<Subject, Subject>,
-    /// The objects to create, with their present ids and names, each after those that it needs.
+    /// The objects to create, with their final ids and names, in dependency order.
     pub new: Vec<SavedRecord>,
-    /// The saved settings of the objects that exist, with the present ids.
+    /// The backed-up settings of the objects that already exist, with their current ids.
     pub existing: Vec<SavedRecord>,
 }
 
@@ -104,7 +104,7 @@ fn rank(record: &SavedRecord) -> (u8, Option<Kind>) {
     (stage, record.kind())
 }
 
-/// Removes a project's services that have no backup, and the parts of VMs that are not created.
+/// Removes from `new` the project's services that have no backup, and the resources owned by VMs that will not be created.
 fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
     new.retain(|it| {
         let is_ephemeral = matches!(&it.spec, SavedSpec::Vm { control, .. } if control.root.is_none());
@@ -132,7 +132,7 @@ impl Selector<'_> {
         settings.around(&[root], |it| it.is_service() || self.existing(it).is_none()).objects
     }
 
-    /// Whether the restore uses the object itself, and not a copy.
+    /// Whether the restore reuses the original object instead of creating a copy of it.
     fn is_shared(&self, record: &SavedRecord) -> bool {
         let is_private =
             record.is_service() || record.made_for.is_some() || record.kind() == Some(Kind::Port);
@@ -154,7 +154,7 @@ impl Selector<'_> {
         }
     }
 
-    /// The object itself, or the one that has replaced it under its name.
+    /// Finds the existing object for a backed-up record: the original, or a replacement that has the same name.
     fn existing(&self, record: &SavedRecord) -> Option<Subject> {
         let (state, project, subject) = (self.state, self.request.project, record.subject);
         let is_present = match &record.spec {
@@ -199,8 +199,8 @@ impl Selector<'_> {
             Subject::Vm(id) => Subject::Vm(VmId(other(id.0))),
             Subject::Resource(ResourceKey { kind, id }) => {
                 let mut bytes = other(id.0).into_bytes();
-                // Keep the disk's serial number, because a guest may mount by it. A volume that is restored
-                // on its own gets a new one, because it may be attached next to its original.
+                // Keep the part of the id that forms the disk's serial number, because a guest may mount by serial number. A
+                // volume that is restored on its own gets a new serial number, because it may be attached next to its original.
                 if kind == Kind::Volume && old != self.request.object.subject {
                     bytes[..SERIAL_BYTES].copy_from_slice(&id.0.as_bytes()[..SERIAL_BYTES]);
                 }
@@ -208,7 +208,8 @@ impl Selector<'_> {
             }
             _ => old,
         };
-        // The old id is also taken if its VM is in the trash, which retains the ids of the VM's parts.
+        // The object's old id also counts as taken if the VM that owns it is in the trash, because a trashed
+        // VM retains the ids of its resources.
         let is_taken = record
             .made_for
             .map(Subject::Vm)

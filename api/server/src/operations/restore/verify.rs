@@ -168,8 +168,8 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
         .err()
         .is_none_or(|it| it.to_string().contains("Connection refused"));
     let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
-    // Require both traffic and disk writes: firmware alone can request an address, and a boot loader alone
-    // can write.
+    // If the guest does not answer, count it as booted only if it has both sent packets and written to disk.
+    // Either alone is not enough: firmware can request an address, and a boot loader can write.
     let sign = if answers {
         "it answers on the network"
     } else if stats.net_tx_bytes > 0 && stats.disk_write_bytes > 0 {

@@ -49,7 +49,7 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
     Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
 }
 
-/// Whether this run can fill a volume. It cannot during an upgrade from release 0.3.
+/// Whether this operation can write a backup directly into a volume, which is not possible during an upgrade from release 0.3.
 pub(crate) fn can_fill(run: &Run) -> bool {
     run.record().is_some() && restores(&run.call).is_ok()
 }
@@ -59,8 +59,8 @@ pub(crate) fn holder_of(image: ImageId) -> ResourceId {
     ResourceId(image.0)
 }
 
-/// Restores a schedule's backup as an image whose data is encrypted: the snapshot of a temporary volume. Returns the command
-/// that deletes this volume, whose replicas then stay as long as the image.
+/// Restores a schedule's backup into a temporary volume, and creates the image as a snapshot of that volume so that its
+/// data is encrypted. Returns the command that deletes the volume; its replicas remain for as long as the image exists.
 pub(crate) async fn as_snapshot(
     run: &mut Run,
     schedule: ResourceId,
@@ -73,7 +73,7 @@ pub(crate) async fn as_snapshot(
         let is_uefi = saved.boots && firmware(run, schedule, saved.clone()).await? == Some(Firmware::Uefi);
         let name = format!("restoring-{:08x}", id.0.as_u128() & 0xffff_ffff);
         into_new_volume(run, schedule, saved, NewVolume { id, name, project: image.project }).await?;
-        // A snapshot is refused until the fill's head has stopped.
+        // Wait until the volume head that wrote the restored data has stopped, because a snapshot is refused until then.
         let deadline = Instant::now() + HEAD_WITHIN;
         while run.call.state.holdout(Unit::Head(id)).is_some() && Instant::now() < deadline {
             sleep(DEBOUNCE).await;
@@ -126,7 +126,8 @@ async fn into_new_volume(
         client.create_resource::<v1::Volume>(&create).await.map_err(scp_workflow::Error::from)?;
         renew(run).await?;
     }
-    // The client chooses the id, so creating a volume identical to an existing one would be mistaken for a retry.
+    // Check that this operation really created the volume. The client chooses the id, and a creation request
+    // that matches an existing volume succeeds as if it were a retry.
     if !has_created(run, Unit::Replica(id).subject()) {
         return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
     }
@@ -142,8 +143,8 @@ async fn into_new_volume(
     };
     if run.call.state.fill_of(id).is_some_and(|it| it.cursor == 0) {
         check_space(&run.call, id, size)?;
-        // A folder's listing does not say how much data the backup has. Measure that only if a completely
-        // full volume would not fit.
+        // The backup folder's listing does not say how much of the volume holds data. Measure that only if
+        // the volume's full size would not fit.
         if check_space(&run.call, id, VolumeSize { data_bytes: size.size_bytes, ..size }).is_err() {
             run.say("Space is short, so the backup is first read to measure its data.".to_owned());
             let mut extents: Extents = read(0).map_err(unreadable)?.1;
@@ -174,11 +175,11 @@ fn has_created(run: &Run, subject: Subject) -> bool {
     run.record().is_some_and(|it| it.created.contains(&subject))
 }
 
-/// The blocks of a disk that have data and end after `cursor`. Fails unless the disk has `length` bytes.
+/// Streams a disk's non-zero blocks that end after the offset `cursor`. Fails unless the disk has exactly `length` bytes.
 fn without_zeros(bytes: ByteStream, cursor: u64, length: u64) -> Extents {
     let blocks =
         stream::try_unfold((StreamReader::new(bytes), 0_u64), move |(mut reader, offset)| async move {
-            // The last read finds the end, or an error after the last byte.
+            // The last read finds either the end of the stream, or an error that follows the last byte.
             let mut block = Vec::with_capacity(BLOCK_BYTES as usize);
             let mut part = (&mut reader).take(BLOCK_BYTES);
             let read = timeout(STALLED_AFTER, part.read_to_end(&mut block)).await?? as u64;

@@ -109,7 +109,8 @@ pub(crate) async fn forget_backups(call: Call, Body(body): Body<v1::BackupsForge
     call.ok(&v1::BackupsForgotten { snapshots })
 }
 
-/// The change for each target, with the number of snapshots that it deletes.
+/// Plans the deletion of the requested backups. Returns, for each backup target, the change to commit and the
+/// number of snapshots that it deletes.
 fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, TargetChange, u64)>, Problem> {
     let kind = SavedKind::from_word(&body.kind);
     let kind =
@@ -117,10 +118,11 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
     let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
     let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
-    // Give an explicit time, so that backups from after the point of a rebuild are found too.
+    // Search explicitly up to the current time. Otherwise a rebuilt city would not find backups that are
+    // newer than the point it was restored to.
     let to = Some(call.cluster().now());
-    // Clear the marks of broken backups, so that the search finds them: they cannot be restored, but can be
-    // deleted.
+    // Search a copy of the state in which no backup is marked as broken. The search skips broken backups, but
+    // they must remain deletable.
     let mut state = State::clone(&call.state);
     for key in call.state.backups.repositories.keys() {
         state.backups.repositories.entry(key.clone()).or_default().status.broken.clear();

@@ -105,7 +105,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
     points.pop().ok_or(missing.unwrap_or(unknown))
 }
 
-/// The volumes to search.
+/// Returns the backed-up volumes in which to look for the requested path.
 fn volumes(
     call: &Call,
     point: &RestorePoint<'_>,
@@ -153,7 +153,7 @@ fn subject_of(volume: &VolumeInBackup) -> Subject {
     Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume.id })
 }
 
-/// The subjects for which the access is audited. A deleted volume is recorded as its project.
+/// Returns the objects against which the file access is audited: each volume, or its project if the volume was deleted.
 fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
     let or_project =
         |it: Subject| if call.state.project_of(it) == Some(project) { it } else { Subject::Project(project) };

@@ -44,7 +44,7 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let operation = call.state.running_recovery().map(|it| view::operation(&call, it));
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
-    // A recovery that was cancelled starts again only on request.
+    // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
     let has_started = call.state.operations.all().any(|it| it.work.is_recovery());
     let pending = call.state.backups.lineage.recovery.clone().filter(|_| !has_started);
     if let Some(target) = pending {
@@ -70,7 +70,7 @@ async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation,
         return Ok(view::operation(call, own));
     }
     if call.state.running_recovery().is_none() {
-        // Another server may have started one a moment earlier.
+        // Reload the state, because another server may just have started the recovery.
         call.renew(Consistency::Linearizable).await?;
     }
     let running = match (call.state.running_recovery(), refusal) {

@@ -48,8 +48,8 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
         call.may_read(Access::Content, owner).await?;
         let work = request.work(&call);
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
-        // Return the error only if no operation was recorded. One that failed immediately has the error in
-        // its record.
+        // Return the error only if no operation was created. An operation that failed immediately reports the
+        // error in its own record.
         if call.state.operations.get(id).is_none() {
             started?;
         }
@@ -110,8 +110,8 @@ fn overwrites_nothing(
     let (state, object) = (&call.state, point.object);
     let is_intact = |it: &Subject| state.saved_object(*it).is_some() && lost_parts(state, *it).is_empty();
     let mut replaced = vec![object.subject];
-    // With a time, the volumes and databases of a deleted application or VM would be overwritten too. Without
-    // one, those that still exist are reused.
+    // Restoring a deleted application or VM to a given time would also overwrite its surviving volumes and
+    // databases, so check those too. If no time is given, they are reused unchanged.
     if body.to.is_some() && state.saved_object(object.subject).is_none() {
         match object.kind {
             SavedKind::App => {

@@ -78,7 +78,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         return Err(call.unapproved(*need).await);
     }
     let mut result = v1::BackupTargetResult { test_id: id.to_string(), target: None, password: None };
-    // The object lock period depends on the retention.
+    // Test an object-locked target again if its retention changes, because the S3 lock period depends on the retention.
     let changes_lock = before.as_ref().is_some_and(|it| {
         matches!(it.access.protection, TargetProtection::Locked { .. })
             && it.settings.retention != setup.settings.retention
@@ -104,7 +104,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     call.ok(&result)
 }
 
-/// Builds a target from a request. The identity of a new target is empty until its test.
+/// Builds a backup target's setup from a request. A new target's `identity` stays empty until its location has been tested.
 async fn draft(
     call: &Call,
     body: &v1::BackupTargetSet,
@@ -186,7 +186,8 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
     Ok(country)
 }
 
-/// Returns a node that can use the location, and its findings, or `None` while a test is still running.
+/// Tests the target's location. Returns a node that can use it, with the test's results, or `None` while the
+/// test is still running.
 async fn test(
     call: &Call,
     id: RequestId,
@@ -201,7 +202,8 @@ async fn test(
         credentials,
         retention: setup.settings.retention,
     };
-    // Concurrent requests choose the same node, so that two servers do not initialize one location.
+    // Try the nodes in a fixed order, so that concurrent requests choose the same node and two servers do not
+    // initialize the same location.
     let nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
     // Test a folder on all servers together, because the same path can be a different folder on each.
     let rounds: Vec<&[NodeId]> =

@@ -65,7 +65,7 @@ impl Served for App {
         change_persistence(look, &mut app.template, body, invalid);
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
         let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };
-        // If only one bound is given, the other follows it where necessary.
+        // If the request gives only the minimum or only the maximum, adjust the other so that `min <= max`.
         let min = body.min_instances.unwrap_or(scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
         app.scale = Scale { min, max: body.max_instances.unwrap_or(scale.max.max(min)) };
         app.power = body
@@ -154,7 +154,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
     services::resize(template, body, invalid);
     change_root(&mut template.program, body, invalid);
-    // An image that release 0.3 deployed keeps running as the same user until its next package.
+    // Enable `honours_image` only for a new package, so that a container image deployed by release 0.3 keeps
+    // running as the same user until then.
     let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
     // Older servers cannot pull images. Setting `honours_image` makes the state refuse such a release until
     // all servers are upgraded.
@@ -192,8 +193,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
-/// Returns a runtime's default root file system. Returns `None` while the city has servers of release 0.3,
-/// because it cannot store a root then, and offers only that release's versions.
+/// Returns a runtime's default root file system. Returns `None` while some servers run release 0.3, because
+/// the state cannot store that choice yet, and only the runtime versions of 0.3 are offered.
 fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
     let recipe = state.default_recipe(Software::Language(runtime));
     recipe.filter(|_| state.level >= Level::FOURTH).map(Recipe::name)
@@ -239,8 +240,9 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
         template.persistence.is_some() && program.runtime == Runtime::Java && program.command.is_none();
 }
 
-/// Applies the changes to how the application is served. During a city upgrade a push still works, and
-/// `app show` then warns; the state refuses a login rule that cannot be enforced yet.
+/// Applies the changes to the application's serving rules. Below format level 4 the rules are dropped, so
+/// that a push still works during a city upgrade, and `app show` then warns. Rules that require a login are
+/// kept, so that the state refuses a push that it cannot protect.
 fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     let serving = body.serving.clone().and_then(|it| invalid.take("serving", Serving::try_from(it)));
     if state.level < Level::FOURTH && serving.as_ref().is_none_or(|it| it.login_file.is_none()) {

@@ -25,7 +25,8 @@ use crate::{
 };
 
 const KEEP: u16 = 7;
-/// Default minute of the day for backups. Few people work at night, and fewer still on Sundays.
+/// Default time of daily and weekly backups, in minutes after midnight. Few people work at night, and fewer
+/// still on Sundays, when weekly backups run.
 const NIGHT_MINUTE: u16 = 2 * 60;
 
 fn every(every: v1::BackupEvery) -> Every {
@@ -121,8 +122,8 @@ fn volume_backups(
     }
 }
 
-/// Creates a backup schedule. Opens its folder first, so that no schedule exists that cannot run. The
-/// servers' folders belong to the city, not to a project.
+/// Creates a backup schedule. Opens the backup folder first, so that a schedule with an unusable folder is
+/// never created. This needs a city-wide permission, because folders on the servers belong to no project.
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
@@ -262,8 +263,8 @@ pub(crate) async fn restore_scheduled_backup(
         Workflow { lock, ..workflow::new(&call, SCHEDULE_RESTORE_KIND, Subject::Project(project), new) };
     let reference = BackupReference { schedule: key.id, backup };
     let started = workflow::perform(&mut call, work, &reference, Prefer::RespondAsync).await;
-    // Return the error only if no operation was recorded. One that failed immediately has the error in its
-    // record.
+    // Return the error only if no operation was created. An operation that failed immediately reports the
+    // error in its own record.
     if call.state.operations.get(id).is_none() {
         started?;
     }

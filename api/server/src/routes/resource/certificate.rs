@@ -78,8 +78,8 @@ pub(super) async fn inspected(
     invalid.finish().map(|()| valid(issued))
 }
 
-/// Builds a host's new certificate from files, or else by ACME. The previous one serves until ACME has issued
-/// another.
+/// Builds a host's new certificate from uploaded files or, without files, requests one through ACME. The
+/// previous certificate stays in use until ACME has issued the new one.
 pub(super) async fn replacement(
     call: &Call,
     host: &str,

@@ -119,7 +119,8 @@ fn product(state: &State, database: &Database, status: &DatabaseStatus) -> Strin
     format!("{} {}", engine.product(), installed.unwrap_or(recipe.version))
 }
 
-/// Why no further member exists; `None` if one can be placed at any moment.
+/// Explains why a database's missing member cannot be placed. Returns `None` if no member is missing, or if
+/// some node can take it.
 fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<String> {
     if status.members.len() >= usize::from(database.members) {
         return None;
@@ -422,7 +423,8 @@ pub(crate) async fn switchover(
     call.may(Action::ResourceManage, scope(database.project))?;
     let id = database.id;
     let status = call.state.storage.databases.get(&id);
-    // Commits may be waiting for a starting replica, and a switchover would close their sessions.
+    // Refuse a switchover while a replica is starting: commits may be waiting for that replica, and the
+    // switchover would close their sessions.
     let members = status.into_iter().filter(|it| it.primary.is_some()).flat_map(|it| &it.members);
     let starting = members.filter(|(_, it)| it.is_confirmed && it.phase == MemberPhase::Starting);
     if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|it| it.is_up()) {

@@ -28,14 +28,16 @@ use crate::{
     view::{iscsi_server, node_reference},
 };
 
-/// Time limit for the servers' replies, well below a client's deadline. After it, the view follows the state.
+/// Timeout for probing the iSCSI targets, well below a client's deadline. After a timeout, the response shows
+/// what the state records.
 const PROBED_WITHIN: Duration = Duration::from_secs(2);
 
 fn probe_of(view: &v1::IscsiExport) -> Option<Probe> {
     Some((view.served_by.as_ref()?.id.parse().ok()?, Target::IscsiTarget(view.volume.id.parse().ok()?)))
 }
 
-/// Clears `served_by` where the target is not running. The state learns that only when the server gives up.
+/// Probes each iSCSI target, and clears `served_by` if it is not running. The state alone is not enough,
+/// because it records the failure only once the server gives up.
 async fn confirm_servers(call: &Call, views: Vec<&mut v1::IscsiExport>) {
     let probes: Vec<Probe> = views.iter().filter_map(|view| probe_of(view)).collect();
     let prober = Prober::new(call.cluster(), &call.state, Recency::Now);

@@ -40,7 +40,8 @@ pub(crate) fn rules(
         let protocol = invalid.take(field, spec::protocol(&rule.allow));
         let sources = match rule.from.as_deref().map(str::trim) {
             None | Some("" | "any" | "anywhere") => everybody().map(Source::Range).to_vec(),
-            // Text with a colon, a dot or a slash, and no letters beyond f, is meant as an address.
+            // Treat the source as an address range if it contains a slash or a colon, or parses as an IP
+            // address. Anything else names a security group.
             Some(text) if text.contains(['/', ':']) || text.parse::<IpAddr>().is_ok() => {
                 vec![Source::Range(invalid.take(field, text.parse::<IpRange>())?)]
             }
@@ -97,7 +98,8 @@ fn rules_shown(state: &State, rules: &BTreeSet<Rule>) -> Vec<v1::SecurityRule> {
     shown.collect()
 }
 
-/// A detailed ingress rule in the plain form, which names a group for both address families.
+/// Converts a detailed ingress rule to the simple `Rule` form, in which a source security group covers both
+/// address families. Returns `None` for an egress rule.
 fn plain(rule: &GroupRule) -> Option<Rule> {
     let effect = rule.effect();
     let from = effect.from.group().map_or(effect.from, Source::Group);

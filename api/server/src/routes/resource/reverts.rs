@@ -13,8 +13,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait, which is below the ten seconds after which a client retries its request.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// Waits until the volumes' reverts are complete. For a slow revert, returns once it can no longer be
-/// cancelled; a guest that is started then waits for its disks. Until then, the request's timeout applies.
+/// Waits until the volumes' reverts are complete. After `WAIT_MAX`, returns as soon as every revert is past
+/// the point at which it can be cancelled; a guest that is started then waits for its disks. Before that
+/// point, only the request's timeout limits the wait.
 pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), Problem> {
     let started = Instant::now();
     loop {

@@ -19,8 +19,8 @@ pub(super) async fn change_by<T: Served>(call: Call, id: &str, body: T::Change) 
     change::<T>(call, Path(id.to_owned()), Params(v1::OneQuery::default()), unlabelled(body)).await
 }
 
-/// Refreshes the call's state after a step. A committed request has waited until this node has applied it, so
-/// a stale read shows it.
+/// Refreshes the call's state after a sub-request. A stale read suffices, because the sub-request has waited
+/// until this node applied its commit.
 pub(super) async fn after(call: &mut Call, answer: Answer) -> Result<(), Problem> {
     answer?;
     call.state = call.cluster().read(Consistency::Stale).await?.state;

@@ -108,7 +108,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
     call.ok(&v1::TreatyOffered { document })
 }
 
-/// Validates the controller: one readable line.
+/// Validates the name of the data controller (GDPR), which must be one line of printable text.
 pub(crate) fn controller(text: &str) -> Result<String, String> {
     const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
     let text = crate::input::text::plain(text).replace('\n', " ");
@@ -122,8 +122,8 @@ pub(crate) fn controller(text: &str) -> Result<String, String> {
     }
 }
 
-/// Stores a treaty that the other city signed. This city signs it too if it has not yet, and the response's
-/// document must then go back to the other city.
+/// Stores a treaty that the other city has signed. If this city's signature is missing, adds it, and the user
+/// must then take the document in the response back to the other city.
 pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -153,8 +153,8 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
     Ok(ResourceKey { kind: Kind::Treaty, id })
 }
 
-/// Rejects an outdated treaty. A treaty file stays validly signed after the treaty was replaced or left, so
-/// the times of the offers are compared.
+/// Rejects an outdated treaty by comparing the times of the offers. The signature alone is not enough,
+/// because it stays valid after the treaty has been replaced or terminated.
 fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
     /// Tolerated skew between the clocks of two cities. It is limited because an offer dated in the future
     /// would make all later offers look outdated.

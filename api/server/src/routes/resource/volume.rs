@@ -113,7 +113,7 @@ impl Served for Volume {
     }
 
     /// Refuses a revert that would lose data by mistake, since a revert discards the replicas first. The
-    /// state machine cannot check this, because release 0.2 must apply the same command identically.
+    /// check is here and not in the state machine, which must apply the command exactly as release 0.2 does.
     fn is_safe_change(
         &self,
         state: &State,
@@ -280,7 +280,7 @@ pub(crate) async fn accept_replica(
     Body(body): Body<v1::ReplicaAccept>,
 ) -> Answer {
     let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
-    // No role in a project suffices: only the city's administrators know whether a server will return.
+    // Require a city-wide permission, because only the city's administrators know whether a failed server will return.
     call.may(Action::ResourceManage, Scope::City)?;
     let node = crate::routes::node::find(&call, &body.node)?;
     let replica = call.state.storage.volumes.get(&key.id).and_then(|status| status.replicas.get(&node));
@@ -333,7 +333,8 @@ pub(crate) async fn compare_replicas(
 ) -> Answer {
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
-    // The only replica of a clone is opened too, which shows whether its process is too old to verify its image.
+    // A volume with one replica has nothing to compare. Run the check for a clone anyway, to find out whether
+    // its replica's process is too old to verify the base image.
     let is_clone = call.state.base_image_of(volume.id).is_some();
     let status = call.state.storage.volumes.get(&volume.id).filter(|it| is_clone || it.in_sync().count() > 1);
     let node = status.and_then(|it| it.head.map(|head| head.node).or(it.in_sync().next()));

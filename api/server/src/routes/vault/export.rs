@@ -22,8 +22,8 @@ use crate::{Server, call::Call, v1::Problem};
 
 const TAR_BLOCK_BYTES: u64 = 512;
 static TAR_END: [u8; 1024] = [0; 1024];
-/// File kinds in export order. Snapshots are listed before the files that they need, in case a backup is
-/// running. The config marks a repository's end.
+/// restic's file kinds in export order. Snapshots are listed first, so that the export has all files that
+/// they need even while a backup is running. The config file marks the end of a repository.
 const KINDS: [FileKind; 5] =
     [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config];
 
@@ -80,7 +80,8 @@ impl Export {
 
     pub(super) fn into_stream(self) -> ByteStream {
         let Self { source, files, to, .. } = self;
-        // Add an empty marker file, which makes the rebuild ignore later backups of projects too.
+        // If a time was requested, add an empty `as-of-TIME` file, which makes the rebuilt city also ignore
+        // project backups from after that time.
         let limit = stream::iter(to.map(|to| tar_header(&format!("as-of-{}", to.0), 0, Timestamp(0))));
         let entries =
             stream::iter(files).flat_map(move |(file, size, at)| source.clone().tar_entry(file, size, at));

@@ -107,8 +107,8 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Deletes the incomplete share of an earlier attempt. Nothing else stops that attempt's job, which could
-    /// resume and overwrite complete files.
+    /// Deletes the partly filled share of an earlier attempt. This is the only way to fence that attempt's
+    /// unpack job, which could otherwise resume and overwrite complete files.
     async fn discard_interrupted(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
         if !self.host.has_created(&made.id) {
@@ -175,8 +175,8 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Notes the users that have new passwords. Applications get theirs with their bindings, but other
-    /// clients must be updated by hand.
+    /// Reports each database user whose password must be set by hand after the import. Users bound to an
+    /// application are skipped, because the binding supplies a new password.
     fn note_passwords(&self, source: &Resource<v1::Database>) {
         let (name, project) = (&source.name, &self.project.name);
         let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);

@@ -39,7 +39,7 @@ use crate::{Error, Exit, Host, Result, problem::found};
 pub const LABEL: &str = "scp-import";
 /// Suffix of the import label's value while the object is still incomplete.
 pub const INCOMPLETE: &str = "-incomplete";
-/// Maximum size of the result: the part of an operation's report that its notes leave free.
+/// Maximum size of the import's result. It must fit into the operation's report together with the progress messages.
 const RESULT_BYTES_MAX: usize = 40 << 10;
 
 /// Imports an export into an existing project, which has the export's images already. The result has `differences`.
@@ -129,7 +129,8 @@ impl ProjectImport {
     }
 }
 
-/// Whether an import of the export with this mark has created the object.
+/// Whether the object's labels show that it was imported from this export. `mark` identifies the export, and
+/// is derived from its checksums.
 pub fn is_marked(labels: &BTreeMap<String, String>, mark: &str) -> bool {
     labels.get(LABEL).is_some_and(|value| value.starts_with(mark))
 }
@@ -170,7 +171,7 @@ impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
     }
 }
 
-/// A kind whose create request also has labels.
+/// Wraps a resource kind so that its requests are untyped JSON, to which labels can be added.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
 struct Labelled<T>(T);
@@ -228,8 +229,8 @@ impl<'a> Import<'a> {
         outcome
     }
 
-    /// Whether an earlier import has left VMs, which can mount a new share at any moment, or volumes, which an undo would delete
-    /// with their new VM.
+    /// Whether an earlier import of this export left VMs or volumes, which make undoing this import unsafe. Such a VM
+    /// can mount a new share at any moment, and such a volume would be deleted together with its new VM.
     async fn adds_to_earlier_import(&self) -> Result<bool> {
         let vms = description::list_vms(self.client, &self.project.id).await?;
         let volumes = description::list::<v1::Volume>(self.client, &self.project.id).await?;
@@ -238,7 +239,8 @@ impl<'a> Import<'a> {
         Ok(all.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
     }
 
-    /// Handles the exported roles. A user of the same name may be another person in this city.
+    /// Grants the exported roles with `--grant-roles`, and otherwise only reports the missing ones, because a
+    /// user of the same name may be another person in this city.
     async fn roles(&self) -> Result<()> {
         let project = &self.project.name;
         let present =
@@ -265,8 +267,8 @@ impl<'a> Import<'a> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
     }
 
-    /// Reports a difference immediately. A later attempt would not find it again, because it skips completed
-    /// objects.
+    /// Warns immediately that an imported object differs from the export. A later attempt skips completed
+    /// objects, and would not find the difference again.
     fn warn(&self, text: String) {
         self.host.say(format!("warning: {text}"));
         self.note(text);
@@ -358,7 +360,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Ensures a resource of a kind that is complete as soon as it is created.
+    /// Creates a resource unless it is already imported. Only for kinds that need no further step after their creation.
     async fn ensure<T: ResourceKind>(&self, source: &Resource<T>, request: &T::Create) -> Result<()> {
         let ensured = async {
             let Some(made) = self.begin(source, request).await? else { return Ok(()) };

@@ -5,7 +5,7 @@ use scp_client::v1::{self, Resource};
 use super::{Import, Progress, within};
 use crate::Result;
 
-/// The rules without their ids, as a request has them.
+/// Returns the rules without their ids, for use in a request.
 fn without_ids(rules: &[v1::GroupRule]) -> Vec<v1::GroupRule> {
     rules.iter().map(|rule| v1::GroupRule { id: None, ..rule.clone() }).collect()
 }

@@ -12,7 +12,7 @@ use crate::{
     wait::{self, rollout},
 };
 
-/// All routes except the last, which is the name below the city's domain.
+/// The routes that the user added: all except the last, which is the automatic host name under the city's domain.
 pub(super) fn own_routes(routes: &[String]) -> &[String] {
     routes.split_last().map_or(routes, |(_, own)| own)
 }
@@ -241,7 +241,7 @@ impl Import<'_> {
             self.request.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
         Ok(v1::AppChange {
             package: Some(package),
-            // Do not build again, because a second build could install other versions.
+            // Do not build the exported release again, because a second build could install other versions of its dependencies.
             program: Some(v1::AppProgram { needs_build: false, build_command: None, ..it.program.clone() }),
             runtime_version: it.runtime_version.clone().or_else(|| original_version(&it.program)),
             packages: Some(it.packages.clone()).filter(|packages| !packages.is_empty()),
@@ -315,8 +315,8 @@ impl Import<'_> {
             self.note(format!("lb {} is not imported: its network is missing", source.name));
             return Ok(());
         }
-        // On the city's routers, keep the port only if tenants may choose it; an operator assigns the others.
-        // Even such a port may be taken.
+        // A load balancer without a private network listens on the city's shared routers. Keep its exported port only if it is in
+        // the range that tenants may choose; other ports need an operator. The port may still be taken in this city.
         let port = it.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
         let mut request = v1::LoadBalancerCreate {
             protocol: it.protocol.clone(),

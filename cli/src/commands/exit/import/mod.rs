@@ -143,8 +143,8 @@ impl Import<'_> {
         self.join_running().await?;
         let request = self.request();
         let imported = if self.args.direct { None } else { self.on_servers(&request).await? };
-        // If the servers' list was truncated, run the steps here too. After a complete import they only
-        // recompute the differences.
+        // If the servers truncated their list of differences, repeat the import's steps locally to get the
+        // full list. After a complete import, the steps only recompute the differences.
         let runs_here = imported.as_ref().is_none_or(|it| it.is_truncated);
         differences.extend(imported.unwrap_or_default().differences);
         if runs_here {

@@ -33,7 +33,7 @@ async fn create(args: &Args, source: &Description, name: &str, app: &App) -> Res
         vcpus: Some(quota.vcpus),
         memory_mib: Some(quota.memory_mib),
         disk_mib: Some(quota.disk_mib),
-        // Each volume arrives as an image.
+        // Count volumes towards the image quota too, because each volume's data is uploaded as an image.
         images: Some(quota.images.max((source.images.len() + source.volumes.len()) as u64)),
         keypairs: Some(quota.keypairs),
     };
@@ -166,7 +166,8 @@ impl<'a> Import<'a> {
                 taken.push(format!("vm {}", it.name));
             }
         }
-        // Images and keypairs get their import labels only later, so recognise them by their contents.
+        // Recognise images and keypairs of an earlier import by their contents, because they get the import's
+        // label only after their creation.
         for it in description::list_images(client, project).await? {
             let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&it.name));
             if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != it.digest) {

@@ -80,11 +80,11 @@ impl Import<'_> {
         Ok(package?.id)
     }
 
-    /// Waits for the operation of an interrupted command.
+    /// Waits for an import operation that an interrupted `scpctl project import` left running on the servers.
     pub(super) async fn join_running(&self) -> Result<()> {
         let (project, phase) = (Some(self.project.id.clone()), Some("running".into()));
         let query = v1::ListQuery { project, phase, ..Default::default() };
-        // Release 0.3 lacks the route.
+        // Tolerate "not found", because release 0.3 has no API route for operations.
         let running = found(collect(query, |query| self.client.list_operations(query)).await)?;
         if let Some(earlier) = running.into_iter().flatten().find(|it| it.kind == "project_import") {
             self.app.out.talk("Waiting for the import that is running already.");
@@ -114,8 +114,8 @@ impl Import<'_> {
         for item in disks {
             request.disks.insert(item.path(), self.provide(item).await?);
         }
-        // Upload the largest file first. A file's one-hour lifetime starts when its upload ends, so only the
-        // first may take any time.
+        // Upload the largest file first. An unused file expires an hour after its upload ends, so all uploads
+        // except the first must fit into that hour.
         others.sort_by_key(|it| Reverse(self.export.size_bytes(*it)));
         let mut first_stored_at: Option<Instant> = None;
         for item in others {

@@ -128,7 +128,7 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     let dump = member.dump.as_deref().map(scan).transpose()?;
     let analysis = prepared.analyse(dump.as_ref()).map_err(|error| match error.kind {
-        // Cut off the detection error's own advice, which names flags of `app push`.
+        // Remove the advice from a runtime detection error, because it names flags of `app push`, not of this command.
         ErrorKind::Detection => {
             CliError::usage(error.message.split(" To choose one").next().unwrap_or_default().to_owned())
                 .remedy(
@@ -143,7 +143,7 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
 fn scan(path: &Path) -> Result<Dump> {
     let (file, _temporary) = files::whole(path)?;
     let name = files::shown(path);
-    // Only the archives of pg_dump depend on the engine.
+    // Passing PostgreSQL works for any dump, because the engine matters only for unpacking `pg_dump` archives.
     let (scanned, killed) = with_limit(Limit::PROGRESS, || {
         dump::unpack(&file, dump::Engine::Postgres, &mut |sql| {
             Dump::scan(&name, sql).map_err(DumpError::Read)

@@ -144,7 +144,7 @@ fn rows(entries: &[v1::CatalogEntry]) -> String {
     )
 }
 
-/// The entries of this city, and of every city whose treaty allows it.
+/// Lists the catalog entries of this city, and of each partner city whose treaty allows access to its catalog.
 pub async fn list(app: &App) -> Result<()> {
     let client = app.client().await?;
     let mut entries = client.catalog().await?.entries;
@@ -183,8 +183,8 @@ pub async fn list(app: &App) -> Result<()> {
     silent.map_or(Ok(()), Err)
 }
 
-/// Checks the package's digest. The city checks it too, but only for another city's entry, and only after its
-/// databases and shares exist.
+/// Checks the downloaded package's digest before anything is created. The server checks it only for another
+/// city's catalog entry, and only after the application's databases and shares were created.
 fn check_digest(package: &Path, digest: &str) -> Result<()> {
     let unreadable = |error: io::Error| CliError::file(package, &error);
     let (mut file, mut hash) = (BufReader::new(File::open(package).map_err(unreadable)?), Sha256::new());
@@ -207,7 +207,8 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
     let (city, name) = args.entry.split_once(':').unwrap_or((&own, &args.entry));
     let source: Client = client.clone().with_city(city);
     let document = source.signed_catalog_entry(name).await?;
-    // This city checks the signature against the treaty, and the digest against the package, before anything runs.
+    // Reading the entry unverified is safe: before anything runs, the server checks its signature against the
+    // treaty, and its digest against the package.
     let Some(Said::Origin(entry)) = signed::unverified(&document) else {
         return Err(CliError::failed(format!("{city} sent an entry that this release cannot read"))
             .remedy("compare the versions of both cities: scpctl --all-cities node list"));

@@ -213,7 +213,8 @@ fn owner(it: &Application) -> Owner<'_> {
     Owner::new(&it.name, Some(it), None, &it.spec.program)
 }
 
-/// The form in which a push names a directory.
+/// Normalises a directory path as `app push` does: relative to the package if it is inside it, and without
+/// `./` or a trailing slash.
 fn directory(path: &str) -> &str {
     let inside = path.strip_prefix(CODE_DIR).and_then(|rest| rest.strip_prefix('/'));
     inside.unwrap_or(path).trim_start_matches("./").trim_end_matches('/')

@@ -120,7 +120,7 @@ async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> {
         .map_err(|error| CliError::failed(format!("the list of changes is damaged: {error}")))
 }
 
-/// Fails if another share at the path would hide what a persistent application has written there.
+/// Fails if mounting a share at `path` would hide files that a persistent application has written there.
 pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App) -> Result<()> {
     if found.spec.persistent_share.is_none() || found.spec.release.is_none() {
         return Ok(());
@@ -138,7 +138,7 @@ pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App)
     )))
 }
 
-/// The directory for `cd`, and the name in it.
+/// Splits a path into its parent directory, shell-quoted for `cd`, and its file name.
 fn split(path: &Path) -> Result<(String, String)> {
     let Some(name) = path.file_name() else {
         return Ok((quoted(&Path::new(".").join(path).to_string_lossy()), ".".into()));
@@ -157,7 +157,8 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
         );
     }
     let (mut archive, member) = (temporary_file()?, quoted(&format!("./{name}")));
-    // tar refuses to write to a terminal, and not every shell has `pipefail`.
+    // Pipe tar's output, because tar refuses to write to a terminal. The script must detect tar's failure
+    // without `pipefail`, which some shells lack.
     let script =
         format!("cd {dir} && {{ tar -cf - {member} || : >/tmp/failed; }} | cat && [ ! -e /tmp/failed ]");
     let missing =
@@ -195,8 +196,8 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         builder.into_inner()?.metadata()
     };
     let size_bytes = pack().map_err(|error| CliError::file(local, &error))?.len();
-    // Check that the target is on a share. In a sandbox, only shares are FUSE mounts, or ext file systems
-    // other than the sandbox's own disk.
+    // Check by file system type that the destination is on a share. In a sandbox, a share is any FUSE mount,
+    // or any ext file system other than the sandbox's own disk.
     let target = quoted(&Path::new(".").join(path).to_string_lossy());
     let is_lasting = format!(
         r#"at={target}; until [ -e "$at" ]; do at=$(dirname "$at"); done

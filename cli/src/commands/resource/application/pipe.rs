@@ -20,7 +20,7 @@ const SEND_BYTES: usize = 16 << 10;
 /// The number of bytes kept from the end of the script's output, for an error message.
 const OUTPUT_BYTES_KEPT: usize = 2 << 10;
 
-/// A task whose script has started.
+/// A connection to a script that runs as a task in an application's sandbox.
 pub struct Pipe<'a> {
     app: &'a App,
     client: &'a Client,
@@ -28,7 +28,7 @@ pub struct Pipe<'a> {
     number: u64,
     input: ConsoleInput,
     output: ConsoleOutput,
-    /// The output that has not been passed on.
+    /// Output received from the script that has not been forwarded yet.
     pending: Vec<u8>,
     /// Marker that precedes the script's error messages. It is random, so no file contains it.
     end: String,
@@ -38,8 +38,8 @@ impl<'a> Pipe<'a> {
     /// Starts a task with the script. `owner` is the application's ID.
     pub async fn open(app: &'a App, client: &'a Client, owner: &'a str, script: &str) -> Result<Self> {
         let end = format!("scp-pipe-end-{}", uuid::Uuid::now_v7().simple());
-        // After a failure, the script discards input until its messages have been forwarded. Unread input
-        // would block the output, and input for a task that has ended would close the terminal.
+        // After a failure, the script keeps reading and discarding input until its error messages have been forwarded. If it
+        // stopped reading, the pending input would block its output. If it exited, further input would close the terminal.
         let command = format!(
             "stty raw -echo || exit; printf {READY}; ({script}) 2>/tmp/errors; status=$?; \
              printf {end}; tail -n 10 /tmp/errors; \
@@ -49,7 +49,7 @@ impl<'a> Pipe<'a> {
             .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, service: None })
             .await?
             .number;
-        // The connection is refused until the node has started the sandbox.
+        // Retry attaching, because the connection is refused until the node has started the sandbox.
         let attach = || async move {
             match client.task_terminal(owner, None, number).await {
                 Err(error) if error.code() == "forbidden" || error.code() == "data_forbidden" => Err(error),
@@ -61,7 +61,7 @@ impl<'a> Pipe<'a> {
         };
         let attached = wait::until(app, "the application", "scpctl status", attach).await;
         if attached.is_err() {
-            // Cancel the task, or it would keep waiting for a server, and then for a terminal.
+            // Cancel the task. Otherwise it would keep waiting to be placed on a server, and then for a client to attach.
             let _ = client.cancel_task(owner, None, number).await;
         }
         let Console { input, output } = attached?.map_err(|task| failure(&task, &[]))?;
@@ -80,7 +80,8 @@ impl<'a> Pipe<'a> {
         self.conclude(is_complete).await
     }
 
-    /// Sends a file to a script that reads exactly its length. Returns like [`Self::receive`].
+    /// Sends a file to the script, which must read exactly that many bytes. Like [`Self::receive`], returns
+    /// when the task has succeeded.
     pub async fn send(mut self, path: &Path) -> Result<()> {
         let mut sink = std::io::sink();
         let is_complete = tokio::select! {

@@ -67,7 +67,7 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
 }
 
 impl Options {
-    /// Refuses a registry's options for a package that pulls nothing.
+    /// Fails if registry options were given for a package that pulls no image.
     pub fn check(&self, prepared: &Prepared) -> Result<()> {
         let has_options = self.registry_user.is_some() || self.registry_ca.is_some();
         if has_options && self.image.is_none() && !prepared.is_composed() {
@@ -77,7 +77,8 @@ impl Options {
         Ok(())
     }
 
-    /// Gives the request its package and its variables. The package is in the returned directory.
+    /// Adds the registry's login and CA to the request's variables. With `--image`, also creates the package
+    /// that names the image, in the returned temporary directory.
     pub fn apply(&self, request: &mut Request, out: Out) -> Result<Option<TempDir>> {
         let env = &mut request.flags.env;
         if let Some(file) = &self.registry_ca {

@@ -189,7 +189,7 @@ impl Args {
         }
     }
 
-    /// Returns the databases to bind. The flags about a database apply to the first one.
+    /// Returns the databases to bind to the application. Database options on the command line apply to the first one.
     fn databases(
         &self,
         settings: &Settings,
@@ -313,7 +313,7 @@ pub async fn submit(push: AppPush, app: &App) -> Result<Application> {
     Ok(application)
 }
 
-/// Prints how the settings were found.
+/// Prints the application's settings and where they came from.
 fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
     let (program, package) = (&plan.program, &prepared.package);
     let runtime = program.root.as_ref().unwrap_or(&program.runtime);

@@ -132,8 +132,8 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
 }
 
 fn show(all: &[AppRuntime]) -> String {
-    // Hide a language's entry without a version if its default version is listed, because it would repeat
-    // that.
+    // Hide a runtime that is listed without a version if that language's default version is listed too,
+    // because the rows would be duplicates.
     let has_versions =
         |it: &AppRuntime| all.iter().any(|other| other.default && other.name.starts_with(&it.name));
     let row = |it: &AppRuntime| {
@@ -218,14 +218,14 @@ fn wait_while_working(child: Child) -> std::io::Result<ExitStatus> {
     blocking::wait(child, Limit::PROGRESS).map(|output| output.status)
 }
 
-/// The city's proxy, if it serves the URL's host. Only root on a server can read the setting.
+/// Returns the city's outbound proxy, if it applies to the URL's host. Only the root user on a server can read this setting.
 async fn city_proxy(url: &str, app: &App) -> Option<OutboundProxy> {
     let (url, proxy) = (Url::parse(url).ok()?, app.local().ok()?.outbound_proxy().await?);
     proxy.serves(url.host_str()?).then_some(proxy)
 }
 
-/// Returns the proxy variables in both cases, because apt reads the lower-case names, and skopeo prefers the
-/// upper-case ones.
+/// Returns the proxy environment variables in both lower and upper case, because apt reads the former and
+/// skopeo prefers the latter.
 fn proxy_variables(proxy: &OutboundProxy) -> Vec<(&'static str, String)> {
     let used =
         ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"].map(|name| (name, url_with_login(proxy)));
@@ -240,7 +240,7 @@ async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
         skopeo.envs(proxy_variables(&proxy));
         if let Some(authority) = proxy.authority {
             std::fs::write(&trusted, authority).map_err(|error| CliError::file(trusted.path(), &error))?;
-            // skopeo reads the system's directory of CAs too.
+            // Trust the proxy's CA. The system's CAs stay trusted, because skopeo also reads their directory.
             skopeo.env("SSL_CERT_FILE", trusted.path());
         }
     }

@@ -12,7 +12,7 @@ fn database(it: &v1::AppDatabase) -> String {
     format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
 }
 
-/// Omits the variables that store the arguments of services' commands.
+/// Formats the list of an application's variables, without the internal ones that hold its services' command arguments.
 fn variables(all: &[String]) -> String {
     let marker = format!("/{ARGUMENT_PREFIX}");
     all.iter().map(String::as_str).filter(|it| !it.contains(&marker)).collect::<Vec<_>>().join(", ")

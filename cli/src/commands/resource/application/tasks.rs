@@ -26,7 +26,7 @@ use crate::{
 };
 
 const POLL: Duration = Duration::from_millis(300);
-/// After its terminal has closed, a task's exit code is reported within this time.
+/// How long to wait for a task's exit code after its terminal has closed.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
 /// The exit code that shells report for a program that Ctrl-C has ended.
@@ -218,7 +218,7 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
-    /// Waits until the task `is_there` or has ended; `None` at the deadline.
+    /// Waits until the task satisfies the predicate `is_there` or has ended. Returns `None` on timeout.
     async fn until(&self, within: Duration, is_there: impl Fn(&AppTask) -> bool) -> Result<Option<AppTask>> {
         let deadline = Instant::now() + within;
         loop {
@@ -285,7 +285,7 @@ impl Running<'_> {
         };
         for line in &lines {
             match self.app.out.format {
-                // The platform's own notes are not the command's output, which may be redirected to a file.
+                // Print the platform's own log lines to stderr, so that a redirected stdout contains only the task's output.
                 Format::Table if line.text.starts_with("[scp] ") => self.app.out.talk(&line.text),
                 Format::Table => self.app.out.line(line, logs::text)?,
                 Format::Json => self.app.out.talk(logs::brief(line)),
@@ -299,7 +299,7 @@ impl Running<'_> {
         self.placed().await?;
         let deadline = Instant::now() + Duration::from_secs(self.app.global.timeout);
         let terminal = loop {
-            // The connection is refused until the node has started the sandbox.
+            // Retry attaching, because the connection is refused until the node has started the sandbox.
             let error = match self.client.task_terminal(&self.owner.id, None, self.number).await {
                 Ok(terminal) => break terminal,
                 Err(error) => CliError::from(error),

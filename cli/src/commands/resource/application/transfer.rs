@@ -86,7 +86,8 @@ pub struct Download {
     release: Option<u64>,
 }
 
-/// A release without the databases, files and variables of the place where it ran.
+/// The portable part of a release, for deploying it elsewhere. It excludes the source application's
+/// databases, files and variables.
 pub struct Blueprint {
     pub name: String,
     pub package: NamedTempFile,
@@ -137,7 +138,8 @@ pub async fn save_to<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
     Ok(())
 }
 
-/// The number of the release that an application's settings describe, if that release is live.
+/// Returns the number of the application's live release. Fails unless that is also the release that its
+/// current settings describe.
 pub fn settled_release(it: &Application) -> Result<u64> {
     let refused = |what: &str| {
         CliError::new(Exit::Refused, "no_live_release", format!("{} {what}", it.name))
@@ -181,7 +183,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
     let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut it = source.spec;
-    // Release 0.3 refuses an origin after a build, or after its treaty has ended.
+    // Drop the signed catalog origin while servers may run release 0.3, which rejects it for a built package
+    // or once the treaty with the publishing city has ended.
     if it.origin.is_some() && app.client().await?.status().await?.level < Level::FOURTH.0 {
         app.out.talk("warning: until all servers are upgraded, a promotion drops the origin and data class");
         it.origin = None;
@@ -198,8 +201,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let blueprint = Blueprint {
         name,
         package,
-        // Do not build again, because a second build could install other versions than those that were
-        // tested.
+        // Do not build again, because a second build could install dependency versions other than the tested
+        // ones.
         program: v1::AppProgram { needs_build: false, build_command: None, ..it.program },
         runtime_version: it.runtime_version,
         packages: it.packages,
@@ -218,7 +221,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
 }
 
 impl Target {
-    /// The databases to bind. One that is bound already stays as it is, unless a flag is about it.
+    /// Returns the databases to bind. An existing binding stays unchanged unless a command-line option refers to it.
     fn databases(
         &self,
         needed: &[v1::CatalogDatabase],
@@ -247,8 +250,8 @@ impl Target {
             }
             let named = stated.name.as_ref().filter(|_| is_flagged).map(ToString::to_string);
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
-            // Choose the logical database's name only for a new database. An existing one has its data under
-            // its own name.
+            // Use the source's logical database name only when creating a database. An existing database may
+            // hold its data under another name.
             let db_name = (named.is_none() && !is_bound).then(|| it.schema.clone());
             let database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
@@ -322,7 +325,7 @@ impl Target {
     }
 }
 
-/// The mounts that an application has, and those for the release's `shared` directories.
+/// Returns the application's existing mounts, plus mounts for the release's shared directories in `paths`.
 fn mounts(owner: &Owner<'_>, mut paths: Vec<String>, before: Option<&v1::App>) -> Vec<v1::AppMount> {
     let mounted = before.map_or(&[][..], |it| &it.mounts);
     paths.extend(mounted.iter().map(|it| it.path.clone()));

@@ -11,14 +11,15 @@ use crate::{
     wait,
 };
 
-/// How far the city's clock may be ahead of this one. A request with a future time would repeat full backups until then.
+/// How far the city's clock is trusted to be ahead of this machine's. Requesting a backup newer than a future
+/// time would repeat full backups until that time.
 const CLOCK_LEAD_MS_MAX: u64 = 60_000;
 
 pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
     let database = find(name, app).await?;
     let client = app.client().await?;
-    // A backup that is in progress may predate the user's last writes, so request one that starts after now. The status
-    // has the city's time of its last change, hence the empty change.
+    // A backup in progress may predate the user's last writes, so request one that starts after the city's current
+    // time. The status reports only the time of the last commit, so first commit an empty change to update it.
     client.change_resource::<Database>(&database.id, None, &DatabaseChange::default()).await?;
     let now = client.status().await?.time.min(Time(Timestamp(now_ms() + CLOCK_LEAD_MS_MAX)));
     let last = database.spec.backup.map_or(now, |backup| backup.full_at.max(now));
@@ -71,7 +72,7 @@ pub(super) async fn restore(
         ..DatabaseCreate::default()
     };
     let outcome = create(order, false, app).await;
-    // The operation has the database's id. A city of release 0.3 has no operation.
+    // The restore operation has the same id as the database. Release 0.3 restores without an operation, so the lookup may fail.
     let Ok(started) = app.client().await?.get_operation(&id).await else { return outcome };
     match &outcome {
         Ok(()) if !app.global.wait => {

@@ -57,14 +57,15 @@ pub struct Export {
     direct: bool,
 }
 
-/// Opens a dump named on the command line. Standard input is saved in the temporary file.
+/// Opens a dump named on the command line. A dump on standard input is first saved to a temporary file, which is returned too.
 pub fn open(path: &Path) -> Result<(Dump, Option<NamedTempFile>)> {
     let (file, spooled) = files::whole(path)?;
     File::open(&file).map_err(|error| CliError::file(path, &error))?;
     Ok((Dump { file: files::reference(&file), name: path.display().to_string(), ..Dump::default() }, spooled))
 }
 
-/// Reads the password from where the engine's client would. It stays `None` if only that client can find it.
+/// Fills in the password from the sources that the database client (psql or mariadb) would use. It stays
+/// `None` if only that program can find it.
 async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<(DatabaseLogin, Login)> {
     let login = Login::new(&request, &super::find(name, app).await?);
     let is_postgres = login.engine == Engine::Postgres;
@@ -85,8 +86,8 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
     let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
     let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
-    // Check for a running operation on this database, which also rules out a local import. The server checks
-    // that before the password, so an empty one will do.
+    // Fail if another operation is running on this database, even if this import will run locally. A dry run
+    // with an empty password detects that, because the server checks for conflicts before the password.
     let trial = DumpImport {
         into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
         dump: Dump::default(),

@@ -145,7 +145,7 @@ struct Busy {
 pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let (client, project) = (app.client().await?, app.within(name));
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
-    // Servers of an older release lack this route.
+    // Tolerate a failure, because older releases have no API route for database activity.
     let activity = client.database_activity(&database.id, &OneQuery::default()).await.unwrap_or_default();
     app.out.data(&Busy { database, activity }, |busy| {
         let member =
@@ -164,8 +164,8 @@ fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String;
     if let Some(message) = &activity.message {
         return [node, message.clone(), String::new(), String::new(), waiting, kills];
     }
-    // Also use the state's lag, because the engine's figure omits the time for which a replica is
-    // disconnected.
+    // Show the larger of the engine's lag and the lag recorded in the city's state. The engine's figure omits
+    // the time for which a replica is disconnected.
     let lag_ms = member.map(|it| it.lag_s * 1000).filter(|ms| *ms > 0);
     let behind = activity.behind_ms.max(lag_ms).map(|ms| format!("{:.1} s", ms as f64 / 1000.0));
     [

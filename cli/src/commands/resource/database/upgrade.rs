@@ -1,4 +1,4 @@
-//! `scpctl db upgrade`: a later major version of a database's engine, and the way back.
+//! `scpctl db upgrade`: upgrades a database to a later major version, or reverts the upgrade.
 
 use scp_client::v1::{self, Database, DatabaseUpgradeRequest, Resource};
 

@@ -64,7 +64,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// The kinds that have a directory.
+    /// The file kinds that have their own directory in a restic repository.
     pub const DIRECTORIES: [Self; 5] = [Self::Key, Self::Lock, Self::Snapshot, Self::Index, Self::Pack];
 
     pub fn path(self) -> &'static str {
@@ -135,7 +135,7 @@ pub enum View {
 pub struct FileEntry {
     pub name: Digest,
     pub size: u64,
-    /// Time by the storage's clock.
+    /// When the file was stored, by the clock of the storage system.
     pub stored_at: Timestamp,
 }
 
@@ -149,7 +149,7 @@ pub struct FilePart {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryRequest {
-    /// Sets how long a deleted file stays. A shorter period applies only to files that arrive later.
+    /// Sets how long the partner retains a deleted file. Shortening the period affects only files that arrive afterwards.
     SetLockPeriod { seconds: u64 },
     /// Lists one page of files, sorted by name.
     List { repository: RepositoryName, kind: FileKind, view: View, after: Option<Digest> },
@@ -159,9 +159,9 @@ pub enum RepositoryRequest {
     Stage(FilePart),
     /// Adds the last part, then verifies, syncs and publishes the file. An intact file of that name stays as it is.
     Commit(FilePart),
-    /// Deletes a restic lock file. Any other file is only hidden.
+    /// Deletes a file. Only restic's lock files are removed immediately; any other file is hidden, and can still be undeleted.
     Delete(RepositoryFile),
-    /// Makes all hidden files current again.
+    /// Undeletes all of the repository's files that `Delete` has hidden.
     Revive(RepositoryName),
 }
 

@@ -11,7 +11,7 @@ fn project(world: &mut World, name: &str) -> ProjectId {
 pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let reason = line.setting("reason").unwrap_or_default().to_owned();
     let command = match line.verb {
-        // `two-people city ana rui`
+        // `two-people SCOPE USER…` sets the approvers of the two-person rule. SCOPE is a project, or `city`.
         "two-people" => Command::SetTwoPersonRule(SetTwoPersonRule {
             project: Some(line.subject(0)).filter(|it| *it != "city").map(|it| project(world, it)),
             approvers: line.subjects[1..]

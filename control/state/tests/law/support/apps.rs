@@ -41,7 +41,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             content: content(line),
             held_by: world.node("a"),
         })),
-        // `run-task APP ID`.
+        // Script syntax: `run-task APP ID`.
         "run-task" => Command::RunTask(Box::new(RunTask {
             app: id(world, Kind::App, line.subject(0)),
             id: ResourceId::from_u128(world.number("task", line.subject(1))),
@@ -189,6 +189,7 @@ fn site(line: &Line<'_>) -> Site {
     }
 }
 
+/// Parses an application's spec from settings such as
 /// `package=v1 build=yes migrate=yes env=A:b min=1 max=3 database=db share=files persistent=files cron=nightly stopped=yes`.
 pub fn app(world: &mut World, line: &Line<'_>) -> App {
     let worker =
@@ -250,7 +251,8 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
     }
 }
 
-/// `routes=HOST`, `tcp=PORT`, `tcp=any`, `tcp=closed`, or `network=NAME` with `tcp=PORT` and `address=ADDRESS` or `vip=NAME`.
+/// Parses a load balancer's spec. An HTTP one has `routes=HOST`, and a TCP one `tcp=PORT`, `tcp=any` or `tcp=closed`. A
+/// private one has `network=NAME`, with `tcp=PORT` and either `address=ADDRESS` or `vip=NAME`.
 pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
     let front = match (line.setting("network"), line.setting("tcp")) {
         (Some(network), port) => Front::Private(scp_model::site::PrivateFront {

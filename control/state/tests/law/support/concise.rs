@@ -5,7 +5,7 @@ use std::fmt::Debug;
 /// Default values as `Debug` prints them. Add the default variant of a new enum here.
 const DEFAULTS: [&str; 9] = ["None", "false", "0", "\"\"", "[]", "{}", "Timestamp(0)", "Epoch(0)", "Off"];
 
-/// The `Debug` text of a value, without fields at their defaults and without nested structs that have no others.
+/// The `Debug` text of a value, omitting fields that have their default value, and nested structs that have only such fields.
 pub fn concise(value: &impl Debug) -> String {
     let is_field = |word: &str| {
         word.strip_suffix(':').is_some_and(|it| it.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_')))

@@ -74,7 +74,8 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     })
 }
 
-/// Parses `seal`, `seal basis=9` or `seal count=1`, which seals the first record with cleartext secrets.
+/// Parses `seal`, which encrypts the secrets of the first record that has any in cleartext. `basis=9`
+/// overrides the record's expected version, and `count=1` its number of secrets.
 fn seal(world: &World, line: &Line<'_>) -> Command {
     let holder = world.state.holders_of_clear_secrets().next().expect("a secret is clear");
     let clear = world.state.clear_secrets_of(&holder);

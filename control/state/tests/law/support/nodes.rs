@@ -33,7 +33,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "request-join" => {
             Command::RequestJoin(Box::new(RequestJoin { admission: admit(world, line, line.subject(0)) }))
         }
-        // `approve-join NODE TOKEN`.
+        // Script syntax: `approve-join NODE TOKEN`.
         "approve-join" => Command::ApproveJoin(ApproveJoin {
             token: JoinTokenId::from_u128(world.number("token", line.subject(1))),
             node: world.node(line.subject(0)),
@@ -42,7 +42,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "tunnel-encryption" => {
             Command::SetTunnelEncryption(SetTunnelEncryption { is_on: line.subject(0) == "on" })
         }
-        // `allow-egress PROJECT RANGE PROTOCOL`.
+        // Script syntax: `allow-egress PROJECT RANGE PROTOCOL`, and likewise for `revoke-egress`.
         "allow-egress" | "revoke-egress" => {
             let project = ProjectId::from_u128(world.number("project", line.subject(0)));
             let to = line.subject(1).parse().expect("a range");
@@ -68,7 +68,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             node: world.node(line.subject(0)),
             force: line.subjects.get(1) == Some(&"force"),
         }),
-        // `add-disk NODE DISK size=MIB`.
+        // Script syntax: `add-disk NODE DISK size=MIB`.
         "add-disk" => {
             let (node, disk) = (world.node(line.subject(0)), disk(world, line.subject(1)));
             let size_mib = line.number("size").unwrap_or(20_480);

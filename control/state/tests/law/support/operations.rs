@@ -25,7 +25,8 @@ pub(super) fn fence(world: &mut World, line: &Line<'_>) -> Option<OperationFence
     Some(OperationFence { operation, epoch, is_last, publishes: false, fills })
 }
 
-/// `operation NAME fill VOLUME begin source=1 data=MIB`, or `advance cursor=7`, `finish` or `abandon`; `head=` is an epoch.
+/// Parses `operation NAME fill VOLUME STEP`, a step of writing data into a volume. STEP is `begin source=1 data=MIB`,
+/// `advance cursor=7`, `finish` or `abandon`. `head=` overrides the epoch of the volume's head.
 fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     let volume = resources::id(world, Kind::Volume, line.subject(2));
     let current = world.state.storage.volumes.get(&volume).map_or(Epoch(0), |it| it.epoch);
@@ -41,7 +42,7 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     OperationUpdate::Fill { volume, step }
 }
 
-/// An operation whose name starts with `import` imports a project.
+/// Converts an image copy into a project import. Scripts select this by an operation name that starts with `import`.
 fn as_import(copy: &Work) -> Work {
     Work::Workflow(Workflow {
         kind: IMPORT_KIND.into(),
@@ -56,7 +57,8 @@ fn as_import(copy: &Work) -> Work {
     })
 }
 
-/// `operation NAME start`, or with `assign`, `claim`, `fetch fetched=FILES`, `fail` or `cancel`; `runner=` is the node a by default.
+/// Parses `operation NAME ACTION`. ACTION is `start`, `assign`, `claim`, `fill VOLUME STEP`,
+/// `fetch fetched=FILES`, `fail` or `cancel`. `runner=` names the executing node, by default `a`.
 pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let (id, epoch) = (line.verb == "operation").then(|| id_and_epoch(world, line, line.subject(0)))?;
     let CreateImage { id: image, project, name, visibility, .. } = words::create_image(world, line);

@@ -73,7 +73,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let attachments = Some(VmAttachments { network: vm_network(world, line), disk });
             Command::CreateVm(Box::new(CreateVm { id, spec, attachments, volumes }))
         }
-        // `copy VOLUME NODE`, and `copy VOLUME NODE wanted=no`.
+        // `copy VOLUME NODE` assigns a replica of the volume to the node; with `wanted=no` it removes the replica.
         "copy" => {
             let volume = id(world, Kind::Volume, line.subject(0));
             let known = world.state.storage.volumes.get(&volume).map_or(0, |status| status.revision);
@@ -85,7 +85,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 basis: line.number("basis").unwrap_or(known),
             })
         }
-        // `member DATABASE NODE`, and `member DATABASE NODE wanted=no`.
+        // `member DATABASE NODE` assigns a member of the database to the node; with `wanted=no` it removes the member.
         "member" => {
             let (database, basis) = database(world, line, 0);
             let (node, wanted) = (world.node(line.subject(1)), line.setting("wanted") != Some("no"));
@@ -95,7 +95,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             extension: words::name(line.subject(0)),
             is_allowed: line.verb == "allow-extension",
         }),
-        // `replace-primary DATABASE`, and `replace-primary DATABASE planned=yes`.
+        // `replace-primary DATABASE` starts a failover, or with `planned=yes` a switchover.
         "replace-primary" => {
             let (database, basis) = database(world, line, 0);
             let is_planned = line.setting("planned") == Some("yes");
@@ -109,7 +109,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
 /// Parses the commands for VM snapshots and damaged replicas.
 fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
-        // `snapshot VM NAME disks=VOLUME:IMAGE,VOLUME:IMAGE`
+        // Script syntax: `snapshot VM NAME disks=VOLUME:IMAGE,VOLUME:IMAGE`.
         "snapshot" => {
             let (vm, name) =
                 (VmId::from_u128(world.number("vm", line.subject(0))), words::name(line.subject(1)));

@@ -15,7 +15,8 @@ use super::{
     versions,
 };
 
-/// `report NODE engines`, and `report NODE member DATABASE serving level=a lost=b`, `following=7`, `halted=7` or `failing`.
+/// Parses the database reports `report NODE engines` and `report NODE member DATABASE STATUS`. STATUS is, for
+/// example, `serving level=a lost=b`, `following=7`, `halted=7` or `failing`, where 7 is a log position.
 fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if line.subject(1) == "engines" {
         return Some(Report::Engines([(Engine::Postgres, "15".into())].into()));

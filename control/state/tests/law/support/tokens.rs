@@ -68,7 +68,7 @@ fn recovery_code(number: u64) -> Digest {
     Digest([u8::try_from(number).expect("a few"); 32])
 }
 
-/// Parses a directory entry: `KIND ID`, with the settings of that kind.
+/// Parses `KIND ID` and its settings into an entry of the identity directory, such as a domain, role or group.
 fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
     let id = line.subject(1);
     let text = |key| line.setting(key).unwrap_or(id).to_owned();

@@ -47,7 +47,8 @@ fn person(email: &str) -> Person {
     Person { full_name: String::new(), email: email.into() }
 }
 
-/// `provider set roles=admin` maps the group `it`. Also: `provider sync USER`, `provider leave USER`, `provider remove`.
+/// Parses the login provider commands: `provider set roles=admin`, which gives those roles to the user group
+/// named `it`, `provider sync USER`, `provider leave USER` and `provider remove`.
 fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
     let town = name("town");
     let version = world.state.provider(&town).map_or(0, |it| it.version);

@@ -1,4 +1,4 @@
-//! Script lines for roots, and for the upgrades of databases.
+//! Script lines for root file systems, and for the upgrades of databases.
 
 use scp_model::{
     Command, Digest, ImageId, Report, ResourceId,
@@ -14,7 +14,8 @@ use scp_model::{
 
 use super::{Line, World, apps::content, resources::database};
 
-/// `step-database NAME to=17`, or with `update`, `revert`, `cancel`, `advance`, `restore fetched=FILES version=15` or `abandon`.
+/// Parses `step-database NAME STEP`. STEP is `to=17` for a major upgrade, or `update`, `revert`, `cancel`,
+/// `advance`, `restore fetched=FILES version=15` or `abandon`.
 pub(super) fn step(database: ResourceId, world: &mut World, line: &Line<'_>) -> Command {
     let step = match (line.setting("to"), line.subjects.get(1).copied()) {
         (Some(to), _) => DatabaseStep::Upgrade { to: to.into() },

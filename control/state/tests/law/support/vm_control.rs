@@ -52,7 +52,8 @@ pub fn port(world: &mut World, line: &Line<'_>) -> NewPort {
     NewPort { id: existing.unwrap_or_default(), mac, ..NewPort::default() }
 }
 
-/// `KEY=kept,scratch!`: a volume with `!` is deleted with the VM.
+/// Parses the list of volumes in the setting `key`, such as `kept,scratch!`. A trailing `!` means that the
+/// volume is deleted with the VM.
 pub fn volumes(world: &mut World, line: &Line<'_>, key: &str) -> Vec<AttachedVolume> {
     let names = line.setting(key).into_iter().flat_map(|names| names.split(','));
     let volume = |name: &str| AttachedVolume {

@@ -114,7 +114,7 @@ pub(super) struct Manifest {
     format: u32,
     /// The digest of the package, or `None` if a merge has started and not finished.
     pub(super) code: Option<String>,
-    /// The digest of the previous package. Merging back to that package undoes `resolved`.
+    /// The digest of the previous package. A rollback to that package undoes the conflict resolutions in `resolved`.
     pub(super) previous: Option<String>,
     pub(super) resolved: BTreeMap<StoredPath, Original>,
     /// The versions that the platform may have put at each path. There are several only during a merge.

@@ -52,7 +52,8 @@ pub(crate) const PATHS: &str = "paths";
 /// PHP's sessions, in the home directory.
 pub(crate) const SESSIONS: &str = ".sessions";
 const MANIFEST: &str = "merge/manifest.json";
-/// A copy of the manifest's digest, so that a restart need not read the whole list. It is absent during a merge.
+/// File with a copy of the package digest in the manifest, so that a restart need not read the manifest's
+/// file list. It is absent during a merge.
 const MERGED: &str = "merge/merged.json";
 /// Files that are being copied, named by their position in the package's list.
 const STAGING: &str = "merge/staging";
@@ -66,7 +67,7 @@ const CONFLICTS_NAMED_MAX: usize = 5;
 /// Runs a [`Merge`] in its `chroot`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MergeJob {
-    /// An empty directory, which becomes the root.
+    /// An empty directory, which becomes the root of the `chroot`.
     pub(crate) scratch: PathBuf,
     pub(crate) share: PathBuf,
     pub(crate) owner: u32,
@@ -82,7 +83,7 @@ pub(crate) enum Operation {
     Merge(Release),
     /// Returns what the application has written.
     ListChanges,
-    /// Returns what was written to the root of one image, omitting these absolute paths.
+    /// Lists the files written to the persistent root directory of image `id`, except for the absolute paths in `omitted`.
     ListRoot { id: String, omitted: Vec<PathBuf> },
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Release {
     /// The digest of the release's package.
     pub(crate) code: String,
     pub(crate) conflicts: Conflicts,
-    /// A name for the directory of saved files that no other merge uses.
+    /// A name, unique to this merge, for the directory in which the losing versions of conflicts are saved.
     pub(crate) label: String,
 }
 
@@ -207,8 +208,8 @@ impl Merge<'_> {
         Path::new("conflicts").join(&self.release.label).join(&path.0)
     }
 
-    /// Takes the merge lock, because the next release may be staged while the live one merges back after a
-    /// failure.
+    /// Takes the merge lock. Two jobs can overlap: the next release may be staged while a failed one is being
+    /// rolled back.
     fn lock(&self) -> io::Result<File> {
         for dir in [Path::new(APP), &Path::new(HOME).join(SESSIONS), Path::new("merge")] {
             fs::create_dir_all(self.tree.join(dir))?;
@@ -234,7 +235,8 @@ impl Merge<'_> {
             return Ok(Err(refusal(&steps)));
         }
         remove_any(&staging)?;
-        // A share's takeover can make `create_dir` report that its own directory exists.
+        // Use `create_dir_all`: during a failover of the share, `create_dir` can report that the directory it
+        // has just created already exists.
         fs::create_dir_all(&staging)?;
         let needs_copy = |it: &&Step| matches!(it.action, Action::Replace | Action::Displace | Action::Keep);
         let needed: std::collections::BTreeSet<&StoredPath> =

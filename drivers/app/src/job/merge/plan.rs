@@ -22,12 +22,12 @@ pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Puts the package's version, or its absence, in place of whatever is there.
+    /// Replaces the entry with the package's version, or deletes it if the package has none.
     Replace,
     RemoveIfEmpty,
-    /// A conflict: saves the application's version, and then replaces it.
+    /// Resolves a conflict for the package: saves a copy of the application's version, and then replaces it.
     Displace,
-    /// A conflict: saves the package's version.
+    /// Resolves a conflict for the application: its version stays, and the package's version is saved separately.
     Keep,
     /// Restores the application's version, which the last merge replaced.
     Restore,
@@ -57,8 +57,8 @@ pub(super) struct Planner<'a> {
     pub(super) is_undo: bool,
 }
 
-/// How to treat the entries below a path that is not a directory, now or after the merge. No path is resolved
-/// through it.
+/// How to treat the entries below a path that is not a directory now, or will not be one after the merge.
+/// They are never looked up on disk, because the path could be a symlink.
 enum Below {
     Skip,
     /// The directory is new, so it gets all of the package's files.
@@ -133,7 +133,8 @@ impl Planner<'_> {
         self.manifest.versions_of(path).iter().any(|old| old != self.wanted(path))
     }
 
-    /// Whether this merge undoes one that displaced the application's version, and that version still exists.
+    /// Whether the application's version of a file can be restored: this merge rolls back the merge that
+    /// replaced it, and the saved version still exists.
     fn can_restore(&self, path: &StoredPath) -> bool {
         match self.manifest.resolved.get(path).filter(|_| self.is_undo) {
             Some(Original::Saved(saved)) => self.tree.join(&saved.0).symlink_metadata().is_ok(),
@@ -164,7 +165,8 @@ impl Planner<'_> {
         }
         Ok(match (found, wanted) {
             _ if found == wanted => None,
-            // The application has deleted a directory, which matters only to the changed files in it.
+            // The application has deleted this directory. That is no conflict in itself; files in it that the
+            // package changed are decided separately.
             (Entry::Absent, _) if !self.is_changed(path) => None,
             (Entry::Directory, Entry::Absent) => Some(Action::RemoveIfEmpty),
             _ if found.has_content_of(wanted) || is_untouched()? => Some(Action::Replace),
@@ -173,7 +175,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Whether the application has written to an SQLite database that still looks like the package's.
+    /// Whether an SQLite database has a non-empty journal that the application wrote. The database has then
+    /// changed, even if its main file equals the package's.
     fn has_journal(&self, path: &StoredPath) -> bool {
         let [wal, journal, _] = journals(&path.0).map(StoredPath);
         [wal, journal].iter().any(|it| {

@@ -48,7 +48,7 @@ use crate::{
 
 /// Poll interval while a service starts or stops.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this time, the remaining services are stopped regardless of their order.
+/// After this time, the remaining services are stopped regardless of their dependencies.
 const ORDERED_STOP: Duration = Duration::from_secs(12);
 /// Time limit for stopping, after which the remaining children are killed.
 pub(crate) const STOP_WITHIN: Duration =
@@ -133,7 +133,7 @@ impl Group<'_> {
         }
     }
 
-    /// Publishes the states of the instance and its services. Returns only a failure.
+    /// Keeps publishing the states of the instance and its services. Returns only when the instance has failed.
     async fn report(&self) -> InstanceRun {
         let (paths, mut reported) = (&self.instance.paths, None);
         loop {

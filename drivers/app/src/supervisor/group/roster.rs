@@ -80,8 +80,8 @@ impl Member {
         }
     }
 
-    /// Describes the service's problem, as the predicate of a sentence. It stays the same during a crash
-    /// loop, because each change is a report to the leader.
+    /// Describes the service's problem, in words that follow its name in a message. The text stays the same
+    /// during a crash loop, because each change would send a report to the leader.
     fn trouble(&self) -> Option<String> {
         let what = match self.phase {
             Phase::Waiting | Phase::Completed => return None,
@@ -147,7 +147,7 @@ impl Roster {
         true
     }
 
-    /// Records the state of a service's supervisor, which has none before the process starts.
+    /// Records the state that a service's supervisor reports. There is no such report before the service's process starts.
     pub(super) fn observe(&mut self, name: &Name, run: InstanceRun, now: Instant) {
         let member = self.member(name);
         match run {
@@ -188,7 +188,8 @@ impl Roster {
             Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
             _ => ("its supervisor has ended".to_owned(), true),
         };
-        // Some workers exit regularly and expect a restart, so a clean exit after settling is not a crash.
+        // Some workers exit regularly and expect a restart, so a clean exit is not a crash if the service had
+        // been running for a while.
         member.crashes = if is_success && member.is_settled(now) { 0 } else { member.crashes + 1 };
         member.last_failure = why;
         let phase = match restarts {

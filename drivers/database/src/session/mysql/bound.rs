@@ -1,4 +1,5 @@
-//! Bound sessions, in which the binding's login and database replace those that the application sends.
+//! Bound sessions, in which the login and database configured for an application (its binding) replace those
+//! that the application sends.
 
 use std::sync::LazyLock;
 
@@ -21,7 +22,7 @@ pub(super) fn redirect(schema: &Name, command: &mut u8, body: &mut Vec<u8>) {
         QUERY => {
             PLAIN_USE.captures(body).and_then(|found| found.get(1).or(found.get(2))).map(|it| it.as_bytes())
         }
-        // PHP logs in again to reset a persistent connection.
+        // Turn a new login into a session reset, which is what PHP uses it for on a persistent connection.
         CHANGE_USER => {
             (*command, *body) = (RESET_SESSION, Vec::new());
             None

@@ -39,7 +39,8 @@ const MANY_COMMANDS: u64 = 1 << 33;
 const CACHED_COLUMNS: u64 = 1 << 36;
 /// Capabilities withheld from clients, which do without them. Each would change the packet format.
 const WITHHELD: u64 = TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CACHED_COLUMNS;
-/// Offsets of the capability bytes: in a greeting, counted from its id, and in the client's response.
+/// Offsets of the capability bytes in the server's greeting, counted from the connection id. The next
+/// constant has those in the client's response.
 const IN_GREETING: [usize; 8] = [13, 14, 18, 19, 27, 28, 29, 30];
 const IN_ANSWER: [usize; 8] = [0, 1, 2, 3, 28, 29, 30, 31];
 
@@ -53,7 +54,7 @@ fn set_capabilities(bytes: &mut [u8], places: [usize; 8], on: u64, off: u64) {
 }
 
 struct Greeting {
-    /// Offset of the id in the greeting packet.
+    /// Offset of the connection id in the greeting packet.
     at: usize,
     id: u32,
     challenge: Vec<u8>,
@@ -154,7 +155,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let database = bound.map_or(hello.database, |binding| binding.schema.as_str().as_bytes());
     let outcome = login.at_engine(engine, &greeting, database).await?;
     put(&mut client.output, number, &[&outcome[4..]]);
-    // Some clients compress whatever the greeting says. Their sessions cannot move.
+    // Some clients use compression even though the greeting does not offer it. Their traffic passes unparsed,
+    // so their sessions cannot move to another member.
     if capabilities(&login.head, IN_ANSWER) & COMPRESSION != 0 {
         client.pass_unread();
         engine.pass_unread();
@@ -202,7 +204,7 @@ impl Login {
             if bytes_at(&packet, 4)? != [END] {
                 return Ok(packet);
             }
-            // The engine is trying the user's second password.
+            // The engine has sent a new challenge, to try the user's second password.
             let challenge: [u8; 20] = bytes_at(zero_ended(&packet[5..])?.1, 0)?;
             put(&mut engine.output, packet[3].wrapping_add(1), &[&self.proof(&challenge)]);
         }
@@ -215,7 +217,8 @@ impl Login {
         if outcome[4] == OK { Ok(greeting.id) } else { Err(refused(&outcome)) }
     }
 
-    /// Records the protocol's only option, for which 0 allows several statements per request.
+    /// Records a `COM_SET_OPTION` for later logins. The value 0 allows several statements per request, and
+    /// any other forbids that.
     pub(super) fn set_option(&mut self, option: &[u8]) {
         let on = if option == [0, 0] { MANY_STATEMENTS } else { 0 };
         set_capabilities(&mut self.head, IN_ANSWER, on, MANY_STATEMENTS);

@@ -30,8 +30,8 @@ use crate::route::{Alias, Route};
 
 /// A packet of this length is continued in the next one.
 const FULL: usize = 0xff_ffff;
-/// Limit on open commands and statements. It exceeds the unanswered commands that a connection's buffers
-/// hold, and the statements that the engine allows.
+/// Maximum number of a session's unanswered commands, which is more than fit in a connection's buffers. The
+/// next constant limits its prepared statements, and is more than the engine allows.
 const OPEN_MAX: usize = 1 << 18;
 const STATEMENTS_MAX: usize = 1 << 15;
 
@@ -52,7 +52,7 @@ const FETCH: u8 = 0x1c;
 const RESET_SESSION: u8 = 0x1f;
 const EXECUTE_MANY: u8 = 0xfa;
 
-/// Statements that create state which cannot move and which the engine does not report.
+/// Matches statements that pin a session to its member: they create state that cannot move, and that the engine does not report.
 static PINS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"\b(get_lock|nextval|lastval|(next|previous)\s+value\s+for)\b|\bconnection_id\s*\(",
@@ -95,7 +95,7 @@ pub(super) struct Session {
     was_interrupted: bool,
 }
 
-/// Creates a logged-in session, because a fuzzer cannot guess the login's proofs.
+/// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session::new(Login::default(), route.alias(1), route)

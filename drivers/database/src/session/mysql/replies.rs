@@ -100,7 +100,8 @@ impl Replies {
                 });
             }
             Some(Reply::Columns { may_be_cursor }) if is_end => {
-                // The bit is also set by a procedure that has a cursor of its own.
+                // Trust `HAS_CURSOR` only if the client requested a cursor, because a procedure with a cursor
+                // of its own sets that bit too.
                 if !may_be_cursor || u16::from_le_bytes(bytes_at(payload, 3)?) & HAS_CURSOR == 0 {
                     self.expected.push_front(Reply::Rows);
                 }

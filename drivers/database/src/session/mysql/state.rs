@@ -17,8 +17,8 @@ const OBSTACLES: &str = "@@in_transaction
     + (SELECT COUNT(*) FROM information_schema.SESSION_STATUS WHERE VARIABLE_VALUE <> '0' AND VARIABLE_NAME IN
         ('COM_CREATE_TEMPORARY_TABLE', 'COM_LOCK_TABLES', 'COM_PREPARE_SQL', 'COM_HA_OPEN'))";
 
-/// Selects the settings by name, so that a character set is set before its collation. Those that follow from
-/// the member or the database are left out.
+/// SQL fragment that selects the session variables, sorted by name so that a character set is restored before
+/// its collation. Variables that the member or the database determines are left out.
 const SETTINGS: &str = "FROM information_schema.SYSTEM_VARIABLES
     WHERE VARIABLE_SCOPE = 'SESSION' AND READ_ONLY = 'NO' AND VARIABLE_NAME NOT IN
         ('SERVER_ID', 'GTID_DOMAIN_ID', 'ENFORCE_STORAGE_ENGINE', 'CHARACTER_SET_DATABASE', 'COLLATION_DATABASE')

@@ -67,7 +67,7 @@ impl Statements {
         self.last_id
     }
 
-    /// Marks the existing statements as impossible to prepare again.
+    /// Marks the existing statements as impossible to prepare again on another member, which keeps the session from moving.
     pub(super) fn pin(&mut self) {
         self.by_id.values_mut().for_each(|statement| statement.is_pinned = true);
     }
@@ -84,8 +84,8 @@ impl Statements {
     pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Text>> {
         let (id, runs) = (u32::from_le_bytes(bytes_at(body, 0)?), matches!(command, EXECUTE | EXECUTE_MANY));
         match (id, command) {
-            // Refuse this: the engine would drop statements that the proxy still keeps, so the proxy's memory
-            // would grow without bound.
+            // Refuse to close a statement by the placeholder id `LAST`. The engine would drop statements that
+            // the proxy still keeps, so the proxy's memory would grow without bound.
             (LAST, CLOSE) => return Err(io::Error::other("a statement is closed without its id")),
             (LAST, _) => return Ok(runs.then(|| self.last_text.clone())),
             _ => {}

@@ -10,7 +10,8 @@ use regex::bytes::Regex;
 use crate::session::pattern;
 
 static TEMPORARY: LazyLock<Regex> = LazyLock::new(|| pattern("temporary"));
-/// Comments, quoted texts, words and the symbols that matter here. The contents of `/*! */` are code.
+/// Matches the SQL tokens needed to find table options: comments, quoted strings, words and some punctuation.
+/// The contents of an executable comment, `/*! */`, are treated as code.
 static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"/\*(?-i:M)?!\d*|(?s:/\*.*?\*/)|#.*|--[\x00-\x09\x0b-\x20\x7f].*",
@@ -35,7 +36,8 @@ fn is_ambiguous(before: &[u8], token: &[u8]) -> bool {
     }
 }
 
-/// Changes the options of each `CREATE TEMPORARY TABLE`, also in the body of a routine. Strings and comments stay as they are.
+/// Rewrites each `CREATE TEMPORARY TABLE` that names MEMORY, MyISAM or Aria to use InnoDB, also in the body
+/// of a routine. A fixed row format becomes dynamic. Strings and comments stay as they are.
 pub(super) fn use_innodb(text: &mut Vec<u8>) {
     if !TEMPORARY.is_match(text) {
         return;
@@ -65,7 +67,7 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
         };
         if let Some(replacement) = replacement {
             edited.extend_from_slice(&text[copied..found.start()]);
-            // Without its quotes, the name could merge with an adjacent word.
+            // Keep the original token's quotes, or the replacement could merge with an adjacent word.
             let quote = &token[..usize::from(!token[0].is_ascii_alphabetic())];
             edited.extend([quote, replacement.as_bytes(), quote].concat());
             copied = found.end();
@@ -82,7 +84,7 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
 mod tests {
     #[test]
     fn only_the_engine_of_a_temporary_table_changes() {
-        // `%` marks the names that change.
+        // `%` stands for a storage engine name that must be replaced.
         let rows = [
             "CREATE TEMPORARY TABLE t (a char(1) DEFAULT ')', CHECK (engine = memory)) ENGINE=%",
             "create /*!32302 temporary */ table t /* it's */ engine'%' select engine memory from cars",

@@ -66,8 +66,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     if let Some(last_word) = &proven.last_word {
         put(&mut ends.client.output, b'R', &[&LAST_WORD, last_word.as_bytes()]);
     }
-    // Try both roles, because the proxy and the engine learn of a password rotation at different times. The
-    // engine may even learn of it between two attempts.
+    // Try both the user's role and the role that holds its old password, because the proxy and the engine
+    // learn of a password rotation at different times. The engine may even learn of it between two attempts.
     let former = former_role(&user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
     let login = Login { parameters, roles, client_key: proven.client_key };

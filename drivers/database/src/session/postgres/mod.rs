@@ -35,7 +35,7 @@ fn sets_own(text: &[u8]) -> bool {
 }
 
 const STATE: &str = include_str!("state.sql");
-/// The name of the proxy's own statements, which leaves the client's unnamed statement intact.
+/// The name under which the proxy prepares its own statements. Using a name leaves the client's unnamed statement intact.
 const OURS: &[u8] = b"scp:proxy\0";
 /// A session that has more than this in settings and statements is closed.
 const SAVED_BYTES_MAX: usize = 16 << 20;
@@ -66,7 +66,7 @@ struct Traffic {
     is_pinned: bool,
     /// A cancel request was sent for the open request, and the engine has not answered it with an error.
     is_cancelled: bool,
-    /// The `Parse` of the unnamed statement, which the engine does not list.
+    /// The `Parse` message of the unnamed prepared statement. The proxy saves it, because the engine lists only named statements.
     unnamed: Vec<u8>,
 }
 
@@ -95,7 +95,8 @@ impl Traffic {
             // Match the name of the routine that raises the warning, because SQL could imitate the warning's
             // text.
             b'N' => fields.any(|field| field == b"RSyncRepWaitForLSN"),
-            // With `client_min_messages = error` there is no warning. A query may have finished before the cancel arrived.
+            // With `client_min_messages = error` the engine sends no warning, so treat any commit after a cancel
+            // request as unconfirmed. Read queries are exempt: they may have finished before the cancel arrived.
             b'C' if self.is_cancelled => {
                 let tag = fields.next().unwrap_or_default();
                 let is_query =
@@ -118,7 +119,7 @@ impl Traffic {
     }
 }
 
-/// Creates a logged-in session, because a fuzzer cannot guess the login's proofs.
+/// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session { login: Login::default(), alias: route.alias(1), traffic: Traffic::default(), saved: Vec::new() }
@@ -132,7 +133,7 @@ impl Protocol for Session {
 
     fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
         if self.traffic.open == 0 && !self.traffic.lacks_sync {
-            // A pending cancellation was meant for an earlier request.
+            // No request is open, so discard any pending cancellation: it was meant for an earlier request.
             self.alias.take_cancel();
         }
         self.traffic.request(message);

@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(2);
 pub(super) const BUFFER_BYTES_MAX: usize = 128 << 10;
 const STREAMS_MAX: u32 = 128;
 
-/// Serves a connection. The large futures are boxed, so that a parked connection does not hold their memory.
+/// Serves a connection. The large futures are boxed, so that an idle (parked) connection does not hold their memory.
 pub(super) async fn serve(client: Arc<Client>, mut stream: Box<dyn Stream>) {
     if client.scheme == Scheme::Https {
         let Some((secured, is_http2)) = Box::pin(handshake(&client, stream)).await else { return };
@@ -154,7 +154,8 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
     let http1::Parts { io, read_buf, .. } = connection.into_parts()?;
     let mut wire = io.into_inner();
     if has_ended {
-        // After an error the stream is dropped at once, so that a truncated response looks truncated.
+        // Linger only after a clean shutdown. After an error the stream is dropped immediately, so that the
+        // client notices a truncated response.
         if wire.is_shut_down {
             let _ = timeout(LINGER, tokio::io::copy(&mut wire.stream, &mut tokio::io::sink())).await;
         }
@@ -245,7 +246,7 @@ impl AsyncWrite for Wire {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A connection that is closing is never parked.
+        // Count the shutdown as a write in progress, so that a closing connection is never parked as idle.
         self.client.is_writing.store(true, Relaxed);
         self.is_shut_down = true;
         Pin::new(&mut self.stream).poll_shutdown(cx)

@@ -26,7 +26,8 @@ use crate::serve::{backend::Lease, tcp::Opened};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-/// Answers a request. `others` counts the connection's requests and bodies in progress at its arrival.
+/// Answers a request. `others` is the number of other requests and bodies that were in progress on the
+/// connection when it arrived.
 pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize) -> Response<ResponseBody> {
     let (client, is_http1) = (&busy.0, request.version() < Version::HTTP_2);
     let is_head = request.method() == Method::HEAD;

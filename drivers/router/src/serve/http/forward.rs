@@ -49,12 +49,12 @@ pub(super) struct Forwarded {
     pub response: Response<Incoming>,
     pub lease: Lease,
     pub reusable: Option<Reusable>,
-    /// The sticky cookie's name, if the client does not have it for this backend.
+    /// The name of the sticky session cookie to set, if the client has none that selects this backend.
     pub new_cookie: Option<String>,
 }
 
 enum Failed {
-    /// The backend has seen nothing of the request, or the request is repeatable and the backend's server is lost.
+    /// The request can be retried: either the backend has seen none of it, or it is repeatable and the backend's server is lost.
     Undelivered,
     Sent,
     Finally(Failure),
@@ -144,9 +144,9 @@ impl<'a> Forward<'a> {
         Err(failure)
     }
 
-    /// Whether the request may use an idle connection. A backend may close one just as a request is sent,
-    /// which only a repeatable request survives. A request on a private connection takes that risk, as it
-    /// would without the router, because a new connection would lack the login.
+    /// Whether the request may reuse an idle backend connection. The backend may close it just as the request is sent,
+    /// so normally only a repeatable request may. A client that has logged in on a private connection takes that risk,
+    /// as it would without the router, because a new connection would lack its login.
     fn may_reuse_connection(&self) -> bool {
         (self.is_repeatable || self.is_private) && !self.is_websocket
     }

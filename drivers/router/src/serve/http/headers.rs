@@ -88,7 +88,7 @@ fn is_hop_by_hop(name: &str) -> bool {
     )
 }
 
-/// Removes the hop-by-hop headers, those that `Connection` names, and those that `is_unwanted`.
+/// Removes the hop-by-hop headers, those that `Connection` names, and those for which `is_unwanted` returns true.
 pub(super) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     let listed: Vec<&str> = tokens(headers, &header::CONNECTION).collect();
@@ -133,7 +133,7 @@ pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &H
 
 pub(super) fn prepare_response(headers: &mut HeaderMap) {
     remove(headers, |_| false);
-    // An application must not replace a console or staff session with one of its own choice.
+    // Do not let an application set the platform's cookies, or it could replace the user's console or staff session.
     if headers.get_all(header::SET_COOKIE).iter().any(|it| has_prefix(it.as_bytes(), COOKIE_PREFIX)) {
         let all = headers.get_all(header::SET_COOKIE).into_iter();
         let others: Vec<HeaderValue> =
@@ -144,12 +144,13 @@ pub(super) fn prepare_response(headers: &mut HeaderMap) {
 }
 
 fn has_prefix(cookie: &[u8], prefix: &str) -> bool {
-    // Strip a leading `=`, because browsers send a cookie without a name back as its value alone.
+    // Strip a leading `=`. Browsers send a nameless cookie back as its value alone, so the value could pose
+    // as another cookie's name.
     let cookie = cookie.trim_ascii();
     cookie.strip_prefix(b"=").unwrap_or(cookie).trim_ascii().starts_with(prefix.as_bytes())
 }
 
-/// Removes cookies from the single `Cookie` header that is left after joining.
+/// Removes the cookies whose names start with `prefix`. Several `Cookie` headers must already have been joined into one.
 pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     let Some(line) = headers.get(header::COOKIE) else { return };
     let cookies = || line.as_bytes().split(|byte| *byte == b';');
@@ -163,7 +164,7 @@ pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     };
 }
 
-/// The value of a cookie. Other cookies may hold any bytes.
+/// Returns the value of the named cookie, even if other cookies in the header are not valid text.
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut cookies = headers
         .get_all(header::COOKIE)

@@ -56,7 +56,7 @@ struct Client {
     address: HeaderValue,
     /// The application that is calling itself, if any: see [`Origin`].
     app: Option<ResourceId>,
-    /// The connection's entry among the recently used ones. Set if the client speaks HTTP/2.
+    /// The connection's entry in the LRU list that limits idle HTTP/2 connections. Set only if the client speaks HTTP/2.
     recent: OnceLock<recent::Entry>,
     /// The number of [`Busy`] guards.
     busy: AtomicUsize,

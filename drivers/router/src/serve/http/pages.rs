@@ -92,7 +92,8 @@ pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Res
     let Ok(location) = format!("https://{host}{port}{}", target.unwrap_or("/")).try_into() else {
         return error(Failure::BadHost, host);
     };
-    // 308 keeps the method and the body; 301 is understood by every old client.
+    // Redirect GET and HEAD with 301, which every old client understands. Other methods need 308, which keeps
+    // the method and the body.
     let is_read = matches!(head.method, Method::GET | Method::HEAD);
     let status = if is_read { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
     let mut response = respond(status, "text/plain", String::new());

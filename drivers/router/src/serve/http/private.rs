@@ -11,7 +11,8 @@ use scp_host::lock;
 use super::upstream::Connection;
 use crate::serve::{backend::Backend, pool::Pool};
 
-/// Schemes that are known to authenticate each request. Any other may authenticate the connection.
+/// Authentication schemes that are known to authenticate each request separately. Any other scheme may
+/// authenticate the whole connection.
 const PER_REQUEST_SCHEMES: [&str; 7] =
     ["basic", "bearer", "digest", "token", "oauth", "dpop", "aws4-hmac-sha256"];
 /// Maximum idle connections, enough for the concurrent requests of an HTTP/2 client.
@@ -24,7 +25,7 @@ pub(super) struct PrivateConnections(Mutex<Option<Vec<Idle>>>);
 type Idle = (Arc<Backend>, Connection);
 
 impl PrivateConnections {
-    /// Whether the request with these headers needs a private connection.
+    /// Whether the request with these headers needs a backend connection that is reserved for this client.
     pub fn are_needed(&self, headers: &HeaderMap) -> bool {
         let logs_in = headers.get_all(header::AUTHORIZATION).iter().any(|value| {
             let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();

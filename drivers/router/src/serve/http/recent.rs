@@ -1,5 +1,5 @@
-//! The HTTP/2 connections that were used last. Only these stay open while idle, because an HTTP/2 connection cannot be parked:
-//! it keeps its buffers and its tables of headers.
+//! The HTTP/2 connections that were used last. Only these stay open while idle, because an HTTP/2 connection
+//! cannot free its memory between requests: it keeps its buffers and its tables of headers.
 
 use std::{
     collections::BTreeMap,

@@ -46,7 +46,7 @@ pub(super) struct Record {
     /// The last backend that was tried.
     pub backend: Option<Arc<Backend>>,
     pub user: Option<String>,
-    /// Completes when a staff-only site no longer admits the request.
+    /// Completes when the request's access to a staff-only site is revoked.
     pub revoked: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
@@ -118,7 +118,7 @@ pub(super) struct Relayed {
     pub has_ended: bool,
 }
 
-/// A connection that becomes idle if the body is read to its end.
+/// A backend connection that can be reused once the response's body has been read to its end.
 pub(super) struct Reusable {
     pub connection: Connection,
     /// The only client that may use the connection, or `None` for any client.
@@ -141,7 +141,7 @@ pub(super) struct ResponseBody {
     pub content: Content,
     pub record: Option<Record>,
     pub busy: Busy,
-    /// Held by a request that runs concurrently with others on its connection.
+    /// Counts the request against the connection limits, if it runs concurrently with other requests on an HTTP/2 connection.
     pub _permit: Option<Permit>,
 }
 

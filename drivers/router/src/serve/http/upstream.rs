@@ -39,8 +39,8 @@ const IDLE_TIME: Duration = Duration::from_secs(4);
 /// Timeout of the TLS handshake. It is long because a busy Apache accepts a connection well before one of its
 /// processes is free.
 const TLS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time allowed for the backend to close first. The side that closes first keeps the port reserved for a
-/// minute, and the router has only so many.
+/// Time allowed for the backend to close the connection first. The side that closes first keeps its port in
+/// TIME_WAIT for a minute, and the router could run out of ports.
 const CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 pub(in crate::serve) struct Connection {
@@ -99,7 +99,7 @@ pub(in crate::serve) async fn handshake(
         let secured = backend.while_member(async { timeout(TLS_TIMEOUT, secure).await? }).await;
         stream = Box::new(secured.inspect_err(|error| backend.fail(error))?);
     }
-    // Old applications look for `Authorization`, not `authorization`.
+    // Send header names in title case, because old applications look for `Authorization`, not `authorization`.
     let handshake = http1::Builder::new()
         .title_case_headers(true)
         .max_buf_size(BUFFER_BYTES_MAX)
@@ -158,8 +158,8 @@ impl RequestBody {
         }))
     }
 
-    /// Receives the whole body before occupying a backend. A body of unknown length may be a dialogue with
-    /// the backend, and the backend may want to refuse a large body, so those are streamed instead.
+    /// Receives the whole body before occupying a backend. Two kinds are streamed instead: a body of unknown length,
+    /// whose sender may wait for the backend's replies, and a large body, which the backend may want to refuse early.
     pub(super) async fn buffer(&mut self, idle_time: Duration) -> Result<(), Failure> {
         let Some(Streamed { buffered, body, busy, .. }) = self.0.as_deref_mut() else { return Ok(()) };
         let mut missing = body.size_hint().exact().filter(|it| *it <= BODY_BYTES_MAX as u64).unwrap_or(0);

@@ -2,7 +2,7 @@
 //!
 //! - After a takeover, the new server grants only the earlier locks until their clients have returned or its grace period ends.
 //! - A node's locks expire when it is silent for a lease. It takes locks of byte ranges again if they are free and the file is
-//!   unchanged. A lock of a whole file often stands for other files, so it is lost.
+//!   unchanged. A lock of a whole file often protects other files, so it is lost.
 //! - When a lock is lost, its processes are killed, the node's pending changes fail, and so do writes to the file until it is
 //!   unlocked.
 //! - Mapped memory is not shared between nodes. One node at a time may therefore lock the index of an SQLite write-ahead log.
@@ -40,7 +40,7 @@ use crate::LEASE_TIME;
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
-/// The owner and the byte of the lock that reserves a file for this node.
+/// The owner id of the lock that reserves a file for this node. `NODE_BYTE` is the offset that it locks.
 const NODE: u64 = u64::MAX;
 const NODE_BYTE: u64 = 1 << 62;
 /// Timeout for upgrading a shared lock. Two owners that both upgrade would wait for each other, and the
@@ -48,7 +48,7 @@ const NODE_BYTE: u64 = 1 << 62;
 const UPGRADE_WAIT: Duration = Duration::from_secs(30);
 
 tokio::task_local! {
-    /// The value of [`Locks::losses`] when this task's request arrived.
+    /// The number of locks that this node had lost ([`Locks::losses`]) when this task's FUSE request arrived.
     pub static LOSSES: u64;
 }
 
@@ -81,7 +81,7 @@ impl Drop for Turn {
 }
 
 fn errno(failure: Failure) -> Errno {
-    // The two versions of NFS have the same numbers for the errors of POSIX.
+    // Compare with NFS 3's constants, because NFS 4 uses the same numbers for POSIX errors.
     let is = |status: nfsstat3| failure == Failure::Status(status as u32);
     match () {
         () if is(nfsstat3::NFS3ERR_NOSPC) || is(nfsstat3::NFS3ERR_DQUOT) => Errno::NOSPC,
@@ -128,7 +128,7 @@ impl Locks {
         LOSSES.try_with(|losses| *losses).unwrap_or_else(|_| self.losses())
     }
 
-    /// Returns once [`Self::losses`] includes the locks that may have expired.
+    /// Renews the lease if half of it has passed, so that [`Self::losses`] then includes any locks that have expired.
     pub async fn confirm(&self) {
         if lock(&self.renewed).is_some_and(|at| at.elapsed() >= LEASE_TIME / 2) {
             let mut turn = self.turn().await;
@@ -194,7 +194,7 @@ impl Share {
             }
             let is_upgrade = self.locks.turn().await.0.has_shared(lock);
             if is_upgrade && caller.is_in_flock() {
-                // flock(2) removes the old lock first.
+                // Release the shared lock before upgrading it, as flock(2) does.
                 self.unlock(lock).await?;
             } else if is_upgrade && refused_at.get_or_insert_with(Instant::now).elapsed() >= UPGRADE_WAIT {
                 return Err(Errno::DEADLK);

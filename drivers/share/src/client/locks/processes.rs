@@ -4,7 +4,7 @@ use std::{fs, os::fd::OwnedFd};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// The process that has asked for a lock, and its group.
+/// The process that has requested a lock, and its process group.
 #[derive(Default)]
 pub struct Processes {
     caller: Option<OwnedFd>,
@@ -42,8 +42,8 @@ fn group_of(pid: Pid) -> Option<Pid> {
     Pid::from_raw(group.try_into().ok()?)
 }
 
-/// Whether a process has the file open. Sends no request to the mount. Half of our inode number is a hash, so
-/// it does not occur on other file systems.
+/// Whether a process has the file open, judging only by inode numbers, so that no request goes to the mount.
+/// Half of our inode number is a hash, so files on other file systems do not match.
 fn has_open(pid: Pid, inode: u64) -> bool {
     let (files, line) =
         (fs::read_dir(format!("/proc/{}/fdinfo", pid.as_raw_nonzero())), format!("ino:\t{inode}"));

@@ -14,7 +14,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The whole file. The kernel's last offset stands for the end of the file, however it grows.
+    /// The whole file. The kernel's maximum offset stands for the end of the file, however far it grows.
     pub const ALL: Self = Self { first: 0, last: i64::MAX as u64 };
 }
 

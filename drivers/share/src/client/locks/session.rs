@@ -20,7 +20,7 @@ pub const MALFORMED: Failure = Failure::Status(BAD_REPLY);
 
 pub struct Session {
     nfs: Arc<Nfs>,
-    /// The name by which the next server recognises this client.
+    /// The client's identifier, by which a new server recognises it after a failover.
     name: u64,
     pub client: u64,
     /// The session's id, with the sequence number of the next call.
@@ -47,7 +47,7 @@ impl Session {
         Ok(())
     }
 
-    /// Makes the server forget this client, so that its successor does not wait for it.
+    /// Makes the server forget this client, so that after a failover the next server does not wait for it to reclaim locks.
     pub async fn close(&mut self) {
         if let Some((id, _)) = self.current.take() {
             // If these calls fail, the lease expires by itself.
@@ -70,8 +70,8 @@ impl Session {
         if results.status == OK { Ok(results) } else { Err(Failure::Status(results.status)) }
     }
 
-    /// Makes a call, and retries while the server is busy or in its grace period, when it grants only locks
-    /// that were held at its predecessor.
+    /// Makes a call, and retries while the server is busy or in its grace period. In that period after a
+    /// failover, it only lets clients reclaim their earlier locks.
     pub async fn attempt(&mut self, operations: Operations) -> Result<Results, Failure> {
         loop {
             let (id, sequence) = self.current.as_mut().ok_or(Failure::NoSession)?;

@@ -20,7 +20,7 @@ use super::{
     wire::{DENIED, OK, Operations, Owner, StateId},
 };
 
-/// The status of NFS for an I/O error.
+/// The failure reported for a lost lock: NFS's status for an I/O error.
 const LOST: Failure = Failure::Status(5);
 const NO_ACCESS: Failure = Failure::Status(13);
 /// A session without locks is closed after this time.

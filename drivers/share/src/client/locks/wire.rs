@@ -11,7 +11,7 @@ pub const DELAY: u32 = 10008;
 pub const DENIED: u32 = 10010;
 pub const GRACE: u32 = 10013;
 
-/// A state id with the sequence number 0, which stands for the current one.
+/// An NFS state id. Its sequence number is always 0, which the server takes to mean the latest.
 pub type StateId = [u8; 16];
 pub type SessionId = [u8; 16];
 
@@ -64,7 +64,7 @@ impl Operations {
         self.long(range.first).long(length)
     }
 
-    /// The call's arguments, after a SEQUENCE in the session's only slot if there is one.
+    /// Encodes the call's arguments. With a `session`, a SEQUENCE operation for the session's only slot comes first.
     pub fn compound(&self, session: Option<(&SessionId, u32)>) -> Vec<u8> {
         const MINOR_VERSION: u32 = 1;
         let mut all = Self::default().words(&[0, MINOR_VERSION, self.count + u32::from(session.is_some())]);
@@ -147,7 +147,7 @@ impl Operations {
         self.operation(38).fixed(open).long(offset).words(&[2]).opaque(bytes)
     }
 
-    /// Requests the attribute that differs after each change of the file.
+    /// Adds a GETATTR for the change attribute, whose value differs after each change of the file.
     pub fn and_change(self) -> Self {
         self.operation(9).words(&[1, 1 << 3])
     }
@@ -171,7 +171,7 @@ pub struct Results {
 impl Results {
     pub fn new(bytes: Vec<u8>) -> Self {
         let mut results = Self { status: BAD_REPLY, bytes, read: 0 };
-        // The tag is empty.
+        // A reply starts with its status, the length of its tag (always empty), and the number of results.
         if let Some([status, 0, _count]) = results.words() {
             results.status = status;
         }
@@ -217,7 +217,7 @@ impl Results {
         Some((Range { first, last }, if kind % 2 == 1 { Kind::Shared } else { Kind::Exclusive }))
     }
 
-    /// The result of [`Operations::and_change`], with which the results end.
+    /// Returns the file's change attribute. [`Operations::and_change`] must have been the call's last operation.
     pub fn change(&self) -> Option<u64> {
         self.bytes.last_chunk().copied().map(u64::from_be_bytes)
     }

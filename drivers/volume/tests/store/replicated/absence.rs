@@ -13,7 +13,7 @@ use scp_store::{Header, NO_WITNESSES};
 use super::Mirror;
 use crate::{VOLUME, eventually};
 
-/// The guest reads a flipped bit in the third block while nothing can correct it.
+/// A read that expects the flipped bit in the third block. The guest first sees it while the intact replica is down.
 const SEEN: &str = "read -P 0 -s 808 -l 1 8k 4k";
 
 impl Mirror {
@@ -73,7 +73,7 @@ async fn a_block_that_is_lost_at_a_power_cut_is_restored_from_the_stale_replica(
     const OUTDATED_CHECKSUM: u64 = 0xf2;
     let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
     mirror.write_and_cut_power().await;
-    // The witness has the first block verified, and the second one unverified.
+    // Both blocks are lost on replica 0. Replica 1 has the first one verified, and the second one unverified.
     for (node, block, entry) in [(0, 0, LOST), (0, 1, LOST), (1, 1, OUTDATED_CHECKSUM)] {
         let file = fs::File::options().read(true).write(true).open(mirror.path(node)).expect("a replica");
         let at = Header::read(&file).expect("a header").entries_offset(0) + block * 8;

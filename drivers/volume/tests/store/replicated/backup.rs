@@ -13,7 +13,7 @@ use crate::VOLUME;
 const WITHIN: Duration = Duration::from_secs(20);
 
 impl Mirror {
-    /// The reader is on the first node. It waits until the previous snapshot has ended.
+    /// Freezes the replica on `node` for a reader on the first node, after waiting for the previous snapshot to end.
     async fn freeze(&self, node: usize, reverts: u64) -> FrozenVolume {
         let (config, lineage) = (&self.nodes[node].config, Lineage { volume: VOLUME, base: None, reverts });
         let frozen = async {

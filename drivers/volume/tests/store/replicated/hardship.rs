@@ -97,7 +97,7 @@ async fn a_write_waits_while_all_disks_are_full_or_hang_and_then_succeeds() {
         let error = driver.probe(VOLUME).await.expect_err("the write waits");
         assert_eq!(error.kind() == std::io::ErrorKind::StorageFull, is_full, "{error}");
         assert!(disk.shell(remedy));
-        // The agent repeats its orders.
+        // Send `EnsureReplica` again, as the agent would.
         for node in 0..2 {
             mirror.order_replica(node, StorageOrder::default()).await;
         }

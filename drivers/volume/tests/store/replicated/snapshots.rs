@@ -14,7 +14,7 @@ use scp_volume::{
 use super::{Mirror, SIZE_MIB};
 use crate::{VOLUME, eventually};
 
-/// Ids need all 128 bits.
+/// A snapshot with a very large id, to check that all 128 bits are preserved.
 const FIRST: SnapshotTag = SnapshotTag { id: u128::MAX - 1, index: 10 };
 const SECOND: SnapshotTag = SnapshotTag { id: u128::MAX, index: 20 };
 const LINEAGE: Lineage = Lineage { volume: VOLUME, base: None, reverts: 0 };
@@ -32,7 +32,8 @@ impl Mirror {
         held.release().await.expect("the hold has lasted");
     }
 
-    /// The first three MiB are 1 1 0 in the first snapshot, 1 2 2 in the second, and 0 2 3 afterwards.
+    /// Creates a volume whose first three MiB are filled with the bytes 1, 1, 0 in the first snapshot, 1, 2,
+    /// 2 in the second, and 0, 2, 3 afterwards.
     async fn with_two_snapshots(format: ReplicaFormat) -> Self {
         let mirror = Self::new(format).await;
         mirror.hosted().await;
@@ -110,7 +111,7 @@ async fn a_revert_writes_only_what_differs_and_keeps_all_snapshots() {
     assert!(mirror.guest(&["read -P 1 0 2M", "read -P 0 2M 1M"]));
     assert!(backup.read(2 << 20, 4096).await.unwrap() == vec![3_u8; 4096]);
 
-    // A list from before the second snapshot does not remove it.
+    // A list of wanted snapshots that predates the second snapshot does not remove it.
     mirror.keep_snapshots(0, SECOND.index - 1, &[], &[SECOND]).await;
     mirror.assert_snapshot(0, SECOND).await;
     mirror.keep_snapshots(1, SECOND.index, &[FIRST], &[FIRST]).await;

@@ -47,7 +47,7 @@ fn answer_all(core: &mut Core) {
     }
 }
 
-/// The source has mark 9, and the volume is opened without the peer.
+/// Returns a head that has opened the volume on the source replica alone, which is at flush number 9.
 fn first_head(history: History) -> Core {
     let mut core = Core::new(SOURCE);
     if history == History::GuestSurvived {
@@ -72,7 +72,8 @@ fn is_witness(history: History, peer: Proof) -> bool {
     core.witnesses(SOURCE).connected == [PEER]
 }
 
-/// The source has restarted since the first head, and connects with that head's record. `nodes` is the order of connecting.
+/// Returns a second head, to which the restarted source replica connects with the witness record from
+/// `first_head`. The replicas connect in the order of `nodes`.
 fn later_head(history: History, source: Trust, peer: Proof, nodes: &[NodeId]) -> Core {
     let record = first_head(history).witness_record(SOURCE).unwrap_or(NO_WITNESSES);
     let (mut core, required) = (Core::new(SOURCE), Mark { epoch: Epoch(2), flush: 4 });
@@ -153,7 +154,7 @@ fn a_replica_that_is_restored_to_its_last_mark_receives_the_flushed_writes_since
         core.offered(SOURCE, proof(9, Restarted));
         core.offered(PEER, proof(9, Restarted));
         answer_all(&mut core);
-        // The second tick's mark covers the first write.
+        // Write two blocks. The second tick issues a numbered flush (mark), which covers only the first write.
         for block in 0..2 {
             core.tick();
             answer_all(&mut core);

@@ -163,7 +163,7 @@ fn write_pages(site: &Path) -> Result<()> {
     Ok(fs::write(site.join("files.php"), include_str!("files.php"))?)
 }
 
-/// Measures a case on both sides in turns. The first turn only warms the caches.
+/// Measures a case alternately on the pushed application and on plain Apache. The first turn only warms the caches.
 fn compare(case: &Case, pushed: &Browser, plain: &Browser, turns: usize) -> Result<[Value; 3]> {
     let mut times = [Vec::new(), Vec::new()];
     for turn in 0..=turns {
@@ -211,7 +211,7 @@ fn pages(browser: &Browser, path: &str, expected: &str) -> Result<Vec<f64>> {
 
 /// Times an upload. Verifying and removing the stored file afterwards is not timed.
 fn upload(browser: &Browser) -> Result<Vec<f64>> {
-    // Browsers do not wait for `100 Continue`.
+    // Disable curl's `Expect` header, because browsers do not wait for `100 Continue`.
     let form = ["--form", "file=@../upload.bin", "--header", "Expect:"];
     let took = timed(browser, &form, &["/files.php?do=upload".into()], "stored")?;
     let digest = scp_servers::output(Command::new("md5sum").arg("../upload.bin").current_dir(&browser.dir))?;

@@ -24,7 +24,8 @@ use crate::{
 const ORDERING: usize = 2;
 const PACE: Duration = Duration::from_millis(100);
 const PACE_IN_OUTAGE: Duration = Duration::from_millis(20);
-/// After this many orders, customers only browse until a server dies, so the goal of 500 orders needs a recovery.
+/// After this many orders, customers only browse until a server is killed. The demo can therefore reach its
+/// goal of 500 orders only if the shop recovers.
 const ORDERS_BEFORE_OUTAGE_MAX: usize = 400;
 const UPLOAD_PACE: Duration = Duration::from_millis(150);
 /// Request timeout. It is long, so that a busy machine does not turn a slow response into a failure.
@@ -46,7 +47,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Creates a client for a pushed application. Its working directory is `name` in the servers' share.
+    /// Creates a client for a pushed application. Its working directory is `name`, in the directory that all test servers share.
     pub fn of_app(city: &City, client: &Outsider, name: &str) -> Result<Self> {
         let (app, dir) = (city.ask("n1", &["app", "show", name])?, city.share().join(name));
         fs::create_dir_all(&dir)?;
@@ -76,7 +77,8 @@ impl Browser {
         self.curl(PATIENCE_IN_RESTART_S, &[&["--connect-timeout", "3"], options].concat(), &[path.to_owned()])
     }
 
-    /// The body for each path, also of a refusal such as 404. Fails on a server error, which says nothing about the file.
+    /// Returns the response body for each path, even for a client error such as 404. Fails on a server error,
+    /// which does not show whether the file exists.
     pub fn download(&self, paths: &[String]) -> Result<Vec<String>> {
         const END: &str = "\n-- end of the response";
         if paths.is_empty() {

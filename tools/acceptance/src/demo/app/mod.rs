@@ -27,7 +27,7 @@ use crate::cargo;
 pub use self::customers::Browser;
 
 const CLIENT: &str = "10.77.0.201";
-/// Number of orders before the server is killed, and again after. Neither alone reaches the goal of 500.
+/// Number of orders before the server is killed, and again after. Both phases are needed to reach the demo's goal of 500 orders.
 const ORDERS_EACH_SIDE: usize = 280;
 /// Minimum interval between polls with `scpctl`.
 const ASK_EVERY: std::time::Duration = std::time::Duration::from_millis(200);
@@ -65,14 +65,15 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// The servers with a healthy instance of the live release, once the application has all of them.
+/// Returns the servers that run a healthy instance of the live release, or `None` while instances are missing.
 pub(super) fn servers_of(city: &City, asked: &str, name: &str) -> Option<Vec<String>> {
     let app = city.ask(asked, &["app", "show", name]).ok().filter(|app| app["phase"] == "running")?;
     let healthy = app["instances"].as_array()?.iter().filter(|instance| instance["phase"] == "healthy");
     Some(healthy.map(|instance| text(&instance["node"]["name"])).collect())
 }
 
-/// Collects diagnostics of the router's address from the city, its servers and the client. CI keeps only a log's end.
+/// Collects diagnostics about the router's IP address from the city, its servers and the client. They are
+/// returned as text for the error, because CI keeps only the end of a log.
 fn diagnosis(city: &City, witness: &str, browser: &Browser) -> String {
     let shown = |command: Result<Command>| {
         command.and_then(|mut it| scp_servers::output(&mut it)).unwrap_or_else(|error| format!("{error:#}"))
@@ -193,8 +194,8 @@ impl Shop {
         Ok(())
     }
 
-    /// Drains the other servers for a moment, so that one has the router's address, the share, the primary, an instance,
-    /// and whatever `meanwhile` creates.
+    /// Briefly drains all servers except that of the database's primary, and returns that server. It then
+    /// also has the router's address, the share, an instance, and whatever `meanwhile` creates.
     pub fn gather(
         &self,
         city: &City,
@@ -250,7 +251,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Waits for the shop to recover from the loss of a server, and compares it with what customers were told.
+    /// Waits for the shop to recover from the loss of a server, and checks that it has every acknowledged order and upload.
     pub fn close(self, city: &City, timeline: &mut Timeline, lost: &str, killed_at: Instant) -> Result<()> {
         let witness = other_than(lost);
         let has_recovered = || {

@@ -9,13 +9,14 @@ use scp_servers::City;
 use super::{Browser, servers_of, text, until};
 use crate::{cargo, demo::common::other_than, packages, progress};
 
-/// Fetches and pushes an application, and logs in. The directory NAME of the servers' share then has `cookies` and `ca.pem`.
+/// Fetches and pushes an application, and logs in. Leaves `cookies` and `ca.pem` in the subdirectory `name`
+/// of the servers' shared directory.
 pub fn install(city: &City, name: &str) -> Result<()> {
     fetch(city, name)?;
     on(city, "n1", name, "before")
 }
 
-/// Puts an application's package into the directory NAME of the servers' share.
+/// Puts an application's package into the subdirectory `name` of the servers' shared directory.
 pub fn fetch(city: &City, name: &str) -> Result<()> {
     packages::update_lists()?;
     let dir = city.share().join(name);

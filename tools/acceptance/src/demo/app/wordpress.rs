@@ -19,7 +19,7 @@ pub struct WordPress {
 }
 
 impl WordPress {
-    /// Creates a clerk. The browser's directory must contain the `cookies` of the script's login.
+    /// Creates a WordPress client. The browser's directory must contain the file `cookies` from the install script's login.
     pub fn new(browser: Browser) -> Result<Self> {
         let nonce =
             browser.request(&["--cookie", "cookies"], "/wp-admin/admin-ajax.php?action=rest-nonce")?;

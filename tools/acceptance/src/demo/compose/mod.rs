@@ -36,7 +36,7 @@ const GOALS: Goals = &[
 /// Name of the application and of its database.
 const NAME: &str = "helpdesk";
 
-/// A step that runs until it is dropped.
+/// A step of `steps.sh` that runs in the background until this value is dropped.
 struct Background(Child);
 
 impl Background {

@@ -49,13 +49,14 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     demo.figures.report(played, options)
 }
 
-/// Runs a function of `steps.sh` with that bash, and returns its output.
+/// Runs a function of `steps.sh` through the given `bash` command, and returns its output.
 fn run_step(mut bash: Command, words: &[&str]) -> Result<String> {
     bash.arg(cargo::root().join("tools/acceptance/src/demo/debian13/steps.sh")).args(words);
     scp_servers::output_of(&words.join(" "), bash.env("MIRROR", mirror::URL))
 }
 
-/// The longest time without an answer, from the lines `TIME_MS NUMBER` of the step `load`.
+/// Returns the longest gap between two responses, in seconds. `answers` has the lines `TIME_MS NUMBER` that
+/// `load` in `steps.sh` writes.
 fn longest_outage_s(answers: &str) -> u64 {
     let times: Vec<u64> = answers.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
     times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(u64::MAX).div_ceil(1000)

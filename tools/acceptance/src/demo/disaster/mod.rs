@@ -3,7 +3,7 @@
 //! ```text
 //!   n1, n2, n3 ── two backups ──▶ n7: sshd, MinIO or a partner city ── init, join, restore ──▶ n4, n5, n6
 //! ```
-//! This file only switches the servers. `steps.sh` has everything else, and appends its results to the file `figures`.
+//! This file only powers servers on and off. `steps.sh` has everything else, and appends its results to the file `figures`.
 //! `SCP_DISASTER_TARGET` is `sftp`, `s3` or `partner`, and `SCP_DISASTER_MIB` sets the data in the volume of 2 TiB.
 //!
 //! # Caveats
@@ -28,15 +28,17 @@ use crate::{
 };
 
 const GOALS: Goals = &[
-    // This count excludes the joins, and `disaster_partner_commands`: the export, the new treaty and the vault.
+    // Number of commands needed to rebuild the city, without the joins. The commands for a partner city
+    // (export, new treaty and vault) are counted in `disaster_partner_commands`.
     ("disaster_commands", Goal::AtMost(2.0)),
     ("disaster_lost_records", ZERO),
     ("disaster_changed_settings", ZERO),
     ("disaster_plaintext_hits", ZERO),
-    // Packages are not encrypted on the servers, so the search must find that marker.
+    // A positive control for the plaintext search: application packages are not encrypted on the servers, so
+    // the marker text in one must be found.
     ("disaster_control_hits", Goal::AtLeast(1)),
     ("large_volume_equal", Goal::True),
-    // Services whose last backup of the lost city is gone after the first backup of the new one.
+    // Services whose last backup from before the disaster has disappeared after the rebuilt city's first backup.
     ("disaster_lost_backups", ZERO),
 ];
 
@@ -50,7 +52,7 @@ pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {
     play_with(city, &env::var("SCP_DISASTER_TARGET").unwrap_or_else(|_| "sftp".into()), options)
 }
 
-/// The demo with that kind of target, as a step of the nightly run.
+/// Runs the demo with the given kind of backup target, as a nightly test step.
 pub fn check(target: &str) -> Result<()> {
     packages::install(&[Step::Build, Step::Servers])?;
     let city = guest::city(&cargo::build_binaries()?, &super::servers(Part::Disaster))?;

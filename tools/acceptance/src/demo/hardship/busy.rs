@@ -1,6 +1,6 @@
 //! The busy scene: busy processes beside `scpd`, a large snapshot, and a resync over a slow link, all at the same time.
 //!
-//! No server fails, so every failover is false. The count continues until the snapshot and the resync have finished.
+//! No server fails, so every failover is spurious. They are counted until the snapshot and the resync have finished.
 
 use std::{
     collections::BTreeMap,
@@ -30,12 +30,14 @@ const VOLUME: &str = "bulk";
 const SNAPSHOT: &str = "bulk-snapshot";
 /// Timeout for the background work. It has a low priority, so most of it may remain when the load ends.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
-/// A sector more than 4 MiB. The volume repeats a random block of this size, and so has no two equal chunks.
+/// Size of the random block that is repeated to fill the volume. It is one sector more than 4 MiB, so that no
+/// two chunks of the volume are equal.
 const BLOCK_BYTES: u64 = (4 << 20) + 512;
 
 const FAILOVER_EVENTS: [&str; 5] =
     ["node_down", "vm_evacuated", "primary_chosen", "volume_opened", "router_address_moved"];
-/// The programs and subcommands of `scpd` whose replacement counts as a failover, even on the same server.
+/// The programs and `scpd` subcommands that serve clients. Replacing one of their processes counts as a
+/// failover, even on the same server.
 const SERVING: [&str; 6] =
     ["volume-head", "ganesha.nfsd", "app-instance", "qemu-system-x86_64", "mariadbd", "postgres"];
 
@@ -127,7 +129,7 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
         demo.figures.set("busy_snapshot_s", seconds(snapshot.join().expect("scpctl does not panic")?));
         retry(FINISH_TIMEOUT, || replicas_in_sync(city, 3))?;
         ensure!(running == PROCESSES, "only {running} busy processes ran to the end");
-        // The clients alone cause about 1 Mbit/s.
+        // Check that the resync really used the slow link: client traffic alone is only about 1 Mbit/s.
         ensure!(
             (3.0..=f64::from(LINK_MBIT_PER_S)).contains(&mbit_per_s),
             "the resync's link carried {mbit_per_s} Mbit/s"

@@ -22,7 +22,7 @@ pub struct Sample {
     pub at: Instant,
     pub server: &'static str,
     pub sentence: String,
-    /// The clients whose services work according to the first line.
+    /// The clients whose services the summary line of `scpctl status` reports as working.
     pub claimed: Vec<Client>,
 }
 
@@ -30,7 +30,7 @@ impl Sample {
     pub fn new(at: Instant, server: &'static str, status: &Value) -> Self {
         let sentence = status["sentence"].as_str().unwrap_or_default().to_owned();
         let is_claimed = |client: &Client| {
-            // A line that lists problems claims that all other services work.
+            // Unless the city is reported as unavailable, a service that is not listed as a problem counts as reported to work.
             let mut problems = status["services"]["problems"].as_array().into_iter().flatten();
             let is_listed =
                 problems.any(|problem| client.services().iter().any(|name| problem["name"] == *name));
@@ -40,11 +40,12 @@ impl Sample {
     }
 }
 
-/// How a claim about the service of a failing client is counted.
+/// Classifies a sample in which `scpctl status` reported a service as working while its client was failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Lie,
-    /// No attempt after the claim failed before one succeeded, or the client's guest was booting.
+    /// The status was only ahead of the client: a write soon succeeded and no new attempt failed first, or
+    /// the client's guest was still booting.
     Early,
 }
 
@@ -57,7 +58,7 @@ pub struct History {
 }
 
 impl History {
-    /// Classifies a claim that the client's service worked at `at`. `None` if the client was not failing.
+    /// Classifies a report by `scpctl status` that the client's service worked at `at`. `None` if the client was not failing.
     fn verdict(&self, client: Client, at: Instant) -> Option<Verdict> {
         let times = || self.writes.acknowledged(client).map(|write| write.ended);
         let last = times().filter(|time| *time <= at).max().filter(|last| at - *last >= FAILING_AFTER)?;
@@ -69,7 +70,7 @@ impl History {
         Some(if is_confirmed || is_booting { Verdict::Early } else { Verdict::Lie })
     }
 
-    /// The clients about whose services a sample has this verdict.
+    /// Returns the failing clients whose services this sample reported as working, if that report has the given verdict.
     pub fn clients_with(&self, verdict: Verdict, sample: &Sample) -> Vec<Client> {
         sample
             .claimed
@@ -79,13 +80,14 @@ impl History {
             .collect()
     }
 
-    /// The number of samples, and so of seconds, with this verdict.
+    /// Counts the status samples with this verdict. There is one sample per second.
     pub fn count(&self, verdict: Verdict, since: Instant) -> usize {
         let samples = self.samples.iter().filter(|sample| sample.at >= since);
         samples.filter(|sample| !self.clients_with(verdict, sample).is_empty()).count()
     }
 
-    /// Lists status lines, false claims and client errors since a moment, without repeats that differ only in numbers.
+    /// Lists status lines, false reports of working services, and client errors after `since`. Repeats that
+    /// differ only in numbers are omitted.
     pub fn describe(&self, since: Instant) -> String {
         let samples = self.samples.iter().map(|sample| {
             let mark = |verdict| {

@@ -172,7 +172,7 @@ impl Hardship<'_> {
         self.city.scpctl(server, &["vm", "label", VM, &label, "--timeout", "20"]).map(drop)
     }
 
-    /// Waits, without a command that changes anything, until every client has written and `status` agrees.
+    /// Waits, without intervening, until every client has completed a write and `scpctl status` reports all services as working.
     fn wait_for_services(&self, since: Instant) -> Result<()> {
         retry(RECOVERY_TIMEOUT, || self.check_services(since))
     }

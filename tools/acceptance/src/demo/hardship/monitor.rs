@@ -52,7 +52,8 @@ impl Monitor {
             scope.spawn(move || self.poll(SERVERS[number as usize % SERVERS.len()]));
             pause(POLL_INTERVAL);
         });
-        // Scans must not overlap: on an overloaded machine they would pile up, and starve the servers.
+        // Run the process scans one after another. On an overloaded machine, overlapping scans would pile up
+        // and starve the servers.
         self.threads.repeat(scope, move |_| {
             self.record_vm_starts();
             pause(POLL_INTERVAL);
@@ -72,7 +73,7 @@ impl Monitor {
     }
 
     fn poll(&self, server: &'static str) {
-        // A server that does not answer claims nothing.
+        // Record no sample if the server does not respond.
         if let Ok(status) = status(&self.city, server) {
             self.history().samples.push(Sample::new(now(), server, &status));
         }

@@ -168,7 +168,7 @@ pub fn has_lost_canary(server: &Server) -> Result<bool> {
 
 pub(super) fn power_cut(demo: &mut Hardship) -> Result<()> {
     demo.city.on_all(|server| write_synced(server))?;
-    // A write is most at risk just after its acknowledgement.
+    // Cut the power right after a write is acknowledged, when that write is most likely to be lost.
     let since = now();
     wait_until(Duration::from_secs(10), || {
         demo.monitor.history().writes.has_written(Client::Uploads, since).then_some(())

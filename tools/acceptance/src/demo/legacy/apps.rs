@@ -27,7 +27,7 @@ const CLIENT: &str = "10.77.0.201";
 const SECRET: &str = "confidential";
 const PRIVATE_IN_PACKAGE: [&str; 6] =
     ["town.sql", "backup/town.sql.gz", "server.key", "index.php~", "settings.php.bak", ".passwords"];
-/// A public file with the same marker. It must be served, or the search for private files proves nothing.
+/// A public file with the same marker text as the private files. It is a positive control: the check must be able to download it.
 const PUBLIC: &str = ".well-known/security.txt";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,8 @@ impl App {
         Ok(())
     }
 
-    /// The private file that the application writes itself. None: its own server decides what it serves.
+    /// Path of a private file that the application writes at run time. `None` if the application has its own
+    /// web server, which decides what is served.
     fn own_private_file(self) -> Option<&'static str> {
         match self {
             Self::WordPress => Some("wp-content/uploads/tides.sql"),
@@ -183,7 +184,7 @@ impl Apps {
             Client::WordPressPosts => self.wordpress().post(number),
             Client::WordPressUploads => self.wordpress().upload(number),
             Client::SqliteRows => request(&["--data", &format!("number={number}")], "/", "stored").map(drop),
-            // A GET, whose only sign of a write is its cookie.
+            // The login is a GET request, so only the cookie in its response shows that it wrote a session.
             Client::SqliteLogins => {
                 let session = request(&[], &format!("/?login={number}"), "session ")?;
                 self.sessions().insert(number, session);
@@ -246,7 +247,7 @@ impl Apps {
         Ok(())
     }
 
-    /// The private files whose content a visitor gets. None: no selected application is served by the platform's web server.
+    /// Lists the private files that a visitor can download. `None` if no selected application uses the platform's web server.
     pub fn served_private_files(&self) -> Result<Option<Vec<String>>> {
         let mut served = None;
         for (app, browser) in &self.browsers {

@@ -62,7 +62,7 @@ const GOALS: Goals = &[
 
 const PACE: Pace =
     Pace { interval: Duration::from_millis(700), overlap_after: Duration::from_secs(2), in_flight_max: 3 };
-/// How long to retry a check that one failed request would spoil.
+/// How long a check is retried, so that a single failed request does not fail it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Scene = (&'static str, fn(&mut Legacy) -> Result<()>);
@@ -271,7 +271,7 @@ impl Legacy<'_> {
         servers.iter().try_for_each(|it| self.city.scpctl("n1", &["node", "uncordon", it]).map(drop))
     }
 
-    /// Waits for the next acknowledged file, because a file is most at risk just then.
+    /// Waits until the next file write is acknowledged, because a power cut right then is most likely to lose the file.
     fn wait_for_file(&self) {
         let (since, known) = (now(), lock(self.writes).0.len());
         let is_file = |it: &Write<Client>| {

@@ -62,7 +62,8 @@ impl Probe {
         }))
     }
 
-    /// Pings from the calling thread's network namespace. Unlike TCP, this does not back off, so it shows the pause itself.
+    /// Pings from the calling thread's network namespace. Unlike TCP, pings do not back off, so they measure
+    /// the true length of the guest's pause.
     pub fn ping(address: IpAddr) -> io::Result<Self> {
         let socket =
             UdpSocket::from(rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::ICMP))?);

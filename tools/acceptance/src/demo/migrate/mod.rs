@@ -238,7 +238,7 @@ fn next(server: &str) -> &'static str {
     SERVERS[SERVERS.iter().position(|it| *it == server).map_or(0, |at| (at + 1) % SERVERS.len())]
 }
 
-/// For the tour: a VM moves to another server and back, and is still in the same boot.
+/// Live-migrates a VM to another server and back for the default demo, and checks that it has not rebooted.
 pub fn there_and_back(city: &City, timeline: &mut Timeline, vm: &str) -> Result<()> {
     let boot = || ssh_within(SOON, city, vm, "cat /proc/sys/kernel/random/boot_id");
     let (before, home) = (boot()?, node_of(&city.ask("n1", &["vm", "show", vm])?));

@@ -25,15 +25,15 @@ use crate::{
 const GOALS: Goals = &[
     // Imports that succeeded: the table has the dump's checksum, and the guest boots.
     ("operations_finished", Goal::Exactly(2)),
-    // Imports with more than one attempt. The others had ended before the power cut.
+    // Imports that another server took over after the power cut. The remaining imports had finished before it.
     ("operations_taken_over", Goal::Any),
     ("operations_leftovers", ZERO),
     // The bytes that the client sent beyond the size of both files, with all protocol overhead.
     ("upload_resent_percent", Goal::AtMost(10.0)),
 ];
 
-/// The kind of each operation, and the rate of the servers' links in Mbit/s until the power cut. At full speed the small guest's
-/// image would have its second replica by then even if the import did not wait for it.
+/// The kind of each import, and a limit on the servers' links in Mbit/s until the power cut. Without the limit, the small VM
+/// image would replicate so fast that the demo could not detect an import that does not wait for the second replica.
 const IMPORTS: [(&str, Option<u32>); 2] = [("dump_import", None), ("vm_import", Some(20))];
 const CLIENT: &str = "10.77.0.200";
 const DUMP_MIB: u64 = 1024;
@@ -55,7 +55,8 @@ fn script() -> PathBuf {
     cargo::root().join("tools/acceptance/src/demo/operations/steps.sh")
 }
 
-/// Runs a step without this machine's environment, and so without its contexts and proxies.
+/// Runs a step of `steps.sh` on the client with a clean environment, so that the host's `scpctl` contexts and
+/// proxies do not apply.
 fn on_client(city: &City, client: &Outsider, step: &str) -> Result<String> {
     let mut command = client.command("timeout");
     command.args([TIMEOUT_S, "bash"]).arg(script()).arg(step).current_dir(city.share());
@@ -104,7 +105,7 @@ fn interrupt(city: &mut City, client: &Outsider, kind: &str, link_rate: Option<u
     Ok(operation)
 }
 
-/// Checks the result while the first runner is off, and then restores the city's redundancy.
+/// Checks the import's result while the server that started it is still off, and then restores the city's redundancy.
 fn finish(city: &mut City, kind: &str, operation: &Value, figures: &mut Figures) -> Result<()> {
     let runner = server_of(&operation["runner"])?;
     let (witness, id) = (other_than(runner), string(&operation["id"])?);

@@ -29,7 +29,7 @@ pub struct Pilot {
     pub prepare: &'static str,
     /// The package and the dump for `scpctl app analyse`, relative to the example's directory.
     pub analysed: &'static [&'static str],
-    /// The path of the first page, and texts that it has from the database.
+    /// The home page's path. The next field lists texts from the database that the page must show.
     pub home: &'static str,
     pub shows: &'static [&'static str],
     /// Paths that the first page loads.
@@ -37,11 +37,12 @@ pub struct Pilot {
     /// The path to which the form is posted, and the form's fields besides `text`.
     pub action: &'static str,
     pub fields: &'static [&'static str],
-    /// The page that shows the latest `text`.
+    /// Path of the page that shows the most recently posted value of the form field `text`.
     pub latest: &'static str,
-    /// Path of a JSON export that contains every `text`.
+    /// Path of a JSON export that contains every posted value of the form field `text`.
     pub export: &'static str,
-    /// If the form takes a file as `photo`: the path below which the export's `photo` is served.
+    /// The URL path under which uploaded photos are served, by their names in the export. `None` if the form
+    /// has no `photo` field.
     pub photos: Option<&'static str>,
 }
 

@@ -36,7 +36,8 @@ pub struct Writes {
 
 pub fn lose_every_primary(city: &mut City, sites: &[Site], timeline: &mut Timeline) -> Result<Writes> {
     let (mut spared, mut writes) = (sites.iter().collect::<Vec<_>>(), Writes::default());
-    // The last example's VM cannot be moved without a restart, so the databases come to its server.
+    // Start with the last example, whose VM cannot move without a restart, and switch the other examples'
+    // primaries over to its server.
     while let Some(last) = spared.pop() {
         let server = primary(city, last)?;
         let mut affected = vec![last.pilot.name];

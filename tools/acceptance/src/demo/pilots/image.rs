@@ -1,4 +1,4 @@
-//! The Debian guest of the VM examples, built by `image.sh` and cached by its recipe.
+//! The Debian guest of the VM examples, built by `image.sh` and cached by a hash of its build inputs.
 
 use std::{
     fs,
@@ -26,7 +26,7 @@ pub fn debian() -> Result<PathBuf> {
     let dir = cache.join(format!("{:016x}", hasher.finish()));
     let image = dir.join("debian.qcow2");
     if !image.exists() {
-        // Remove the image of an earlier recipe, and what an interrupted build has left.
+        // Remove any image built from older inputs, and the remains of an interrupted build.
         run(Command::new("rm").args(["-rf", "--one-file-system"]).arg(&cache))?;
         fs::create_dir_all(&dir)?;
         progress!("building a Debian guest with cloud-init (once), in {}", dir.display());

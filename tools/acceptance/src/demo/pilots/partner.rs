@@ -13,7 +13,7 @@ const SERVER: &str = "n4";
 const HOME: &str = "agueda";
 const TREATY: &str = "treaty-with-valladolid";
 
-/// Installs the market in the second city with the example's own dump, and checks it like the original.
+/// Installs the market example in the second city with its own database dump, and runs the same checks as in the first city.
 pub fn install_market(city: &City, original: &Site, screenshots: &Path) -> Result<()> {
     let steps = [
         (SERVER, "init --city valladolid --country ES".to_owned()),

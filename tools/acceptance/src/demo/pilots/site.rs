@@ -79,7 +79,8 @@ impl Site {
         Ok(())
     }
 
-    /// How many of the texts the export lacks, or has without their photo. An export that a replica serves may lag.
+    /// Counts the posted texts that are missing from the site's export, or whose photo is missing. The export
+    /// may lag if a database replica serves it.
     pub fn count_missing(&self, texts: &[String]) -> Result<usize> {
         if self.compare(texts).is_ok_and(|missing| missing == 0) {
             return Ok(0);

@@ -6,7 +6,7 @@
 //!   plant markers ─ servers fail ─ restore ─ transfer ─ export, import ─ partner backups ─ erase ─ lose the city, restore, erase
 //! ```
 //! After each step `search.py` searches all servers, with the cities' keys. Every hit needs an entry of `scpctl where`, or after an
-//! erasure one of the certificate. What people type is in `steps.sh`.
+//! erasure one of the certificate. The users' commands are in `steps.sh`.
 
 mod risks;
 mod scenes;
@@ -68,7 +68,7 @@ struct Demo<'a> {
     searcher: Searcher,
     /// The records that were acknowledged.
     written: BTreeSet<String>,
-    /// The hits of all searches before the first erasure.
+    /// The files in which any search found a planted marker before the first erasure.
     seen: BTreeSet<Hit>,
 }
 
@@ -101,7 +101,7 @@ impl Demo<'_> {
         self.step(site, &[step]).map(drop)
     }
 
-    /// Counts the acknowledged records that a step does not print.
+    /// Counts the acknowledged records that are missing from the output of a function in `steps.sh`.
     fn count_lost(&mut self, figure: &'static str, site: &Site, step: &str) -> Result<usize> {
         let printed = self.step(site, &[step])?;
         let read: BTreeSet<&str> = printed.lines().collect();
@@ -110,7 +110,7 @@ impl Demo<'_> {
         Ok(lost)
     }
 
-    /// The entries of `scpctl where`, with those that have ended since a time.
+    /// Returns the data locations that `scpctl where` lists, including those removed after `since`.
     fn holdings(&self, site: &Site, since: &str) -> Result<Value> {
         Ok(self.city.ask(site.servers[0], &["where", "--since", since])?["holdings"].take())
     }
@@ -120,8 +120,8 @@ impl Demo<'_> {
         self.searcher.search(self.city, &[&AGUEDA, &MANCHESTER])
     }
 
-    /// Counts the places with a marker that `scpctl where` lists at no moment of the search. `erased` is Manchester's
-    /// certificate, once there is one: it accounts for what is left there.
+    /// Searches for the planted markers, and counts the locations that `scpctl where` did not list at any time during the search.
+    /// `erased` is Manchester's erasure certificate, if it exists yet; data that it lists as remaining is not counted.
     fn compare_with_where(&mut self, after: &str, erased: &Value) -> Result<Vec<Hit>> {
         let start = self.city.ask(AGUEDA.servers[0], &["where"])?["answered_at"].take();
         let hits = self.search()?;
@@ -139,7 +139,8 @@ impl Demo<'_> {
         Ok(hits)
     }
 
-    /// Whether a city lists the hit. Águeda covers its servers and what it sent away; Manchester covers the imported project.
+    /// Whether `scpctl where` in either city accounts for a file that the search found. Águeda (`home`) lists
+    /// its own servers and the data that it sent away; Manchester (`partner`) lists the imported project.
     fn is_listed(&self, hit: &Hit, home: &Value, partner: &Value) -> bool {
         if !MANCHESTER.servers.contains(&hit.server.as_str()) {
             return hit.is_listed(home, &self.searcher.names);
@@ -151,7 +152,7 @@ impl Demo<'_> {
             || (has("exported") && hit.is_listed(partner, &self.searcher.names))
     }
 
-    /// Counts the files with a marker that no certificate lists.
+    /// Counts the files that still contain a planted marker, but are listed in neither city's erasure certificate.
     fn compare_with_certificates(&mut self, home: &Value, partner: &Value) -> Result<()> {
         let hits = self.search()?;
         let in_partner = |kind: &str| {

@@ -11,7 +11,7 @@ use crate::{
     progress,
 };
 
-/// Each marker, and a place in which the first search must find it.
+/// Each marker text planted in the project's data, and a kind of location in which the first search must find it.
 const PLANTED: [(&str, &str); 19] = [
     ("volume", "volume_copy"),
     ("disk", "volume_copy"),
@@ -40,7 +40,7 @@ fn holds(condition: bool, otherwise: &str) -> Result<()> {
     condition.then_some(()).with_context(|| otherwise.to_owned())
 }
 
-/// Fails with the first of these hits.
+/// Checks that there are no search hits. The error names the first hit.
 fn none<'a>(mut hits: impl Iterator<Item = &'a Hit>, what: &str) -> Result<()> {
     hits.next().map_or(Ok(()), |hit| anyhow::bail!("{what}: {hit:?}"))
 }
@@ -97,7 +97,7 @@ impl Demo<'_> {
             .count();
         self.figures.add("markers_not_found", missing);
         self.figures.add("markers_before_erase", hits.len());
-        // A volume does not encrypt the image under it.
+        // Exempt the image's marker, because the base image of an encrypted volume is not encrypted.
         let plain = hits
             .iter()
             .filter(|it| ENCRYPTED_PLACES.contains(&it.place()) && !it.is_encrypted && it.marker != "image");
@@ -122,7 +122,8 @@ impl Demo<'_> {
         self.observe("ana has restored a volume from the trash, and a database from its backups").map(drop)
     }
 
-    /// The checks of `demo volume` and `demo storage`, with VMs of their own. The project's data moves with the failures.
+    /// Runs the failure scenarios of `demo volume` and `demo storage`, on separate VMs. The failures also
+    /// move the project's data between servers.
     fn fail_servers(&mut self) -> Result<()> {
         let flipped = storage::flip_bits(self.city, &mut self.timeline);
         self.risks.record("integrity", flipped);
@@ -201,7 +202,8 @@ impl Demo<'_> {
         Ok(())
     }
 
-    /// Rebuilds the city from the partner's backups. They predate the erasure, which shows why the certificate must list them.
+    /// Rebuilds the city from its backups at the partner. They still contain the erased project, which is why
+    /// the erasure certificate must list them.
     fn lose_the_city(&mut self, partner: &Value) -> Result<()> {
         for name in AGUEDA.servers {
             let server = self.city.servers.get(name)?;

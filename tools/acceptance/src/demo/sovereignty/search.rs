@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::{Site, source};
 use crate::demo::common::items;
 
-/// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
-/// the name of the place. Nothing accounts for any other file.
+/// Maps a path prefix to the kinds of `scpctl where` entries that can account for a file there. The first matching
+/// prefix applies, and its first kind names the location. A file that matches no prefix is unaccounted for.
 const PLACES: [(&str, &[&str]); 16] = [
     ("/var/lib/scp/volumes/unpacked/", &["image_copy"]),
     ("/var/lib/scp/volumes/shredder/", &["image_copy"]),
@@ -37,14 +37,14 @@ const PLACES: [(&str, &[&str]); 16] = [
 ];
 const FOLDER: &str = "nas/";
 
-/// A file with a marker.
+/// A file in which the search found one of the planted marker texts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
     /// The server that has the file. Empty for the backup folder, which all servers see.
     pub server: String,
     pub path: String,
     pub marker: String,
-    /// Finding the marker needed a key.
+    /// The marker was found only after decrypting the file.
     pub is_encrypted: bool,
 }
 
@@ -64,8 +64,8 @@ impl Hit {
         self.kinds().first().unwrap_or(&"unknown")
     }
 
-    /// Whether an entry of `scpctl where` has its kind and its server. `names` has the volumes and databases by their ids: the
-    /// entry must be that of the one in the path.
+    /// Whether `scpctl where` has an entry with this file's kind and server. If the file's path contains the
+    /// id of a volume or database, the entry must name that object; `names` maps ids to names.
     pub fn is_listed(&self, holdings: &Value, names: &BTreeMap<String, String>) -> bool {
         let name = self.path.split('/').find_map(|part| names.get(part));
         items(holdings).any(|it| {
@@ -76,8 +76,8 @@ impl Hit {
         })
     }
 
-    /// Whether an entry of `scpctl where` or of a certificate is that of the object in a vault. The state has the name of
-    /// the project.
+    /// Whether this file is in a partner's vault and belongs to the object that `entry` names. The entry comes from
+    /// `scpctl where` or an erasure certificate. A backup of the state is listed under the project's name.
     pub fn is_object_of(&self, entry: &Value, names: &BTreeMap<String, String>) -> bool {
         let name = self.path.split('/').find_map(|part| names.get(part));
         self.place() == "vault" && entry["name"] == name.map_or(super::PROJECT, String::as_str)
@@ -104,7 +104,8 @@ fn await_shredders(city: &City) {
     });
 }
 
-/// The data that searches need. It is retained here, because a city forgets it with the erasure.
+/// Searches the servers for markers. It retains the project's metadata that searches need, because the city
+/// deletes that when it erases the project.
 #[derive(Debug, Default)]
 pub struct Searcher {
     projects: BTreeSet<String>,
@@ -154,7 +155,7 @@ impl Searcher {
         });
         let file = dir.join("search-request.json");
         fs::write(&file, request.to_string())?;
-        // Debian's Python has the package `cryptography`.
+        // Use Debian's Python, which has the package `cryptography` that the script needs.
         let mut search = Command::new("unshare");
         search
             .args(["--mount", "/usr/bin/python3"])

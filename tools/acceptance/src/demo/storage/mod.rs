@@ -85,7 +85,7 @@ fn in_guest(city: &City, command: &str) -> Result<String> {
     ssh_within(SOON * 2, city, VM, command)
 }
 
-/// The guest's name for a volume, which does not depend on the order of its disks.
+/// Returns the volume's device path in the guest, which does not depend on the order of the disks.
 fn device_of(volume: &Value) -> Result<String> {
     let digits = string(&volume["id"])?.replace('-', "");
     let serial = digits.get(..20).context("an id has 32 digits")?;

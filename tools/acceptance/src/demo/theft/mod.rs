@@ -6,7 +6,7 @@
 //!   plant secrets ─ n3 is stolen ─ search the disks ─ replace the keys under load ─ the stolen n3 is switched on
 //! ```
 //! No result is trusted without a control: the searches must find the secrets in a city of the newest release, and each probe must
-//! succeed before the replacement. What people type is in `steps.sh`.
+//! succeed before the replacement. The users' commands are in `steps.sh`.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -44,7 +44,8 @@ const GOALS: Goals = &[
     ("stolen_identity_accepted", ZERO),
     ("rotation_failed_requests", ZERO),
 ];
-/// The load runs for this long before and after the replacement. Gateways check their connections every 5 s.
+/// How long the load runs before and after the keys are replaced. It exceeds the 5 s interval at which
+/// gateways check their connections.
 const MARGIN: Duration = Duration::from_secs(8);
 
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
@@ -85,7 +86,8 @@ fn readable(city: &City) -> Result<Vec<String>> {
     on_each(|server| step(city, server, &["readable"]))
 }
 
-/// `KIND FILE` for each secret in the clear. Any of the servers could be the stolen one, so the disks of all are searched.
+/// Returns a line `KIND FILE` for each secret that is stored unencrypted. All servers' disks are searched,
+/// because any server could be stolen.
 fn plaintext(city: &City) -> Result<Vec<String>> {
     on_each(|server| step(city, server, &["search", &city.server(server)?.disks().to_string_lossy()]))
 }
@@ -159,7 +161,7 @@ fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Switches the stolen server on, and counts who accepts it.
+/// Powers the stolen server on, and counts the probes in which the city or its partner still accepts that server.
 fn probe(city: &mut City) -> Result<usize> {
     city.power_on(STOLEN)?;
     let accepts =

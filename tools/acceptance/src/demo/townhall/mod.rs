@@ -4,7 +4,7 @@
 //!   Chromium, curl ─▶ nginx ─▶ n1, n2, n3 ─▶ Squid ─▶ Pebble, a webhook, sshd
 //!                                   └──────▶ Samba, Postfix, BIND
 //! ```
-//! Everything but the city runs on n4, the servers' gateway. This file only switches the servers; `steps.sh` has the scenes.
+//! Everything but the city runs on n4, the servers' gateway. This file only powers servers on and off; `steps.sh` has the scenes.
 //!
 //! # Caveats
 //! - Squid does not inspect TLS, and no build downloads anything.
@@ -32,10 +32,11 @@ const GOALS: Goals = &[
     // Pages for which the application saw another address or scheme than the visitor's.
     ("wrong_client_addresses", ZERO),
     ("anonymous_pages", ZERO),
-    // Time from the command that disables the clerk until all three routers refuse her session.
+    // Time from disabling a staff member's account until all three routers refuse that user's session.
     ("leaver_access_s", Goal::AtMost(300.0)),
     ("mails_lost", ZERO),
-    // Distinct certificates for *.DOMAIN that the routers present, verified with Pebble's root.
+    // Number of distinct certificates for *.DOMAIN that the routers present, verified with the root CA of
+    // Pebble, the test ACME server.
     ("wildcard_certificates", Goal::Exactly(1)),
     ("proxied_webhooks", Goal::AtLeast(1)),
     ("proxied_backups", Goal::AtLeast(1)),

@@ -60,7 +60,8 @@ fn found(city: &mut City) -> Result<()> {
     city.on_all(|server| server.start())?;
     for name in SERVERS {
         let server = city.server(name)?;
-        // The steps change packages only where they find this file, which is in the server's overlay.
+        // Mark the server as a test server. To protect the host, the script changes packages only where this
+        // file exists, and it exists only in the server's overlay file system.
         fs::write(server.path("/etc/scp-test-server")?, "")?;
         step(city, name, &["set_up", &server.scpd_flags().join(" "), &server.disks().to_string_lossy()])?;
     }
@@ -123,7 +124,7 @@ fn upgrade(city: &mut City, figures: &mut Figures, flags: &[&str], expected: &st
                 }
             }
         }
-        // The reboot of n1 kills the command.
+        // `scpctl upgrade` runs on n1, so it is killed when n1 reboots.
         let Some(exit) = command.try_wait()? else { continue };
         let Ok(all) = city.ask("n2", &["operation", "list", "--all-projects"]) else { continue };
         let last =

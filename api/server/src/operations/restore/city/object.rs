@@ -137,7 +137,7 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
     let mut first = None;
     for node in state.nodes_up() {
         match obstacle_of_member(state, id, database, status, node, Room::of(state, node)) {
-            // A missing runtime is no obstacle: the city builds it when a database needs it.
+            // Ignore a missing root file system for the engine, because the city builds it when a database needs it.
             None | Some(Obstacle::NoRoot { .. }) => return Ok(()),
             Some(obstacle) => first = first.or(Some(format!("{} {obstacle}", node.profile.name))),
         }

@@ -1,4 +1,4 @@
-//! The recovery's notes, and its result.
+//! Builds the recovery operation's messages for the user, and its final result.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,10 +22,10 @@ use crate::{
 
 /// Stop waiting for the restored services when none has come up for this long.
 const SILENT_MAX: Duration = Duration::from_secs(600);
-/// Maximum size of the reason. The rest of an operation's error is for its other fields and for JSON's
-/// escapes.
+/// Maximum size of the error's `reason` field. It leaves room for the other fields and for JSON escaping
+/// within the size limit of an operation's error.
 const REASON_BYTES_MAX: usize = 6 << 10;
-/// Once the report has this many notes, successes are no longer noted, which leaves room for warnings.
+/// Once the report has this many notes (messages for the user), further success messages are omitted to leave room for warnings.
 const NOTES_MAX: usize = 60;
 
 /// A subject's display name, for example `share files of project shop`.
@@ -133,8 +133,8 @@ pub(super) async fn conclude(
     Err(Problem::new(Code::Failed, detail).reason(reason.trim_end()).remedy(remedy))
 }
 
-/// Adds notes about the objects that no recovery restores. If this recovery had nothing to do, it repeats the
-/// previous one's notes, which may have gone unread.
+/// Adds messages for the user about objects that a recovery does not restore. If this recovery had nothing to
+/// do, repeats the previous recovery's messages, which may have gone unread.
 fn note_the_rest(run: &Run) {
     let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
     let earlier =
@@ -177,7 +177,7 @@ fn service(state: &State, subject: Subject, now: Timestamp) -> Option<(Subject, 
     Some((subject, service?))
 }
 
-/// Returns a line for each service that has not answered.
+/// Waits for the restored services to answer probes, and returns a line of text for each one that has not.
 async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<String>, Problem> {
     let mut answered_at = Instant::now();
     loop {

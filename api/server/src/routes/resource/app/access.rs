@@ -25,7 +25,7 @@ use crate::{
 
 const LINES: u64 = 200;
 const LINES_MAX: u64 = 5_000;
-/// A request for only this many recent milliseconds of log counts as a poll of `--follow`.
+/// A log request that reaches back at most this many milliseconds is treated as a poll by `--follow`.
 const FOLLOWING_MS: u64 = 60_000;
 /// Timeout after which a node is listed as unreachable, so that `--follow` continues while a server fails.
 const LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);

@@ -1,6 +1,6 @@
 //! Routes that move a release to another project or city: its package, its publication, and the catalog.
 //!
-//! The client carries the package, so the target's quotas and residency rules apply as they do to a push. An application
+//! The client downloads and uploads the package, so the target's quotas and residency rules apply as they do to a push. An application
 //! records an origin only if the other city signed the digest of its package, or of the package that it was built from here.
 
 use axum::{extract::Path, response::Response};
@@ -228,8 +228,9 @@ pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Ans
     download(&call, app, publication.package).await
 }
 
-/// Whether a package equals the code of a release with this origin. Its installation has verified the signature, so a
-/// promotion works after a build, and after the treaty has ended.
+/// Whether a package has the same digest as the code of an installed release with the same signed origin.
+/// That signature was verified at installation, so the release can be promoted to another project even after
+/// a build has changed its digest, or the treaty has ended.
 fn is_installed(state: &State, asked: &v1::AppOriginSet, package: ImageId) -> bool {
     let digest = |id: ImageId| state.compute.images.get(&id).map(|archive| archive.content.digest);
     let is_asked = |it: &SignedOrigin| it.city.as_str() == asked.city && it.document == asked.document;
@@ -238,8 +239,8 @@ fn is_installed(state: &State, asked: &v1::AppOriginSet, package: ImageId) -> bo
     installed.filter_map(|it| digest(it.code?)).any(|it| Some(it) == digest(package))
 }
 
-/// Checks that the CA of a treaty's city vouches for an entry, that the entry is about this package, and that
-/// the package keeps its data class here.
+/// Verifies a package's claimed origin: the catalog entry must be signed under a partner city's CA and refer
+/// to this package, and the package must keep its data class in this city.
 pub(super) fn verified_origin(
     state: &State,
     asked: &v1::AppOriginSet,

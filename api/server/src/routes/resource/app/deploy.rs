@@ -54,7 +54,7 @@ pub(crate) async fn deploy_package(
 ) -> Answer {
     let (operation, package) = (workflow::id(&call), package_id(&call));
     let started = call.state.operations.get(operation).and_then(|it| it.work.project());
-    // A city that cannot record operations yet recognises a retry by its package being in use.
+    // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
     let released = || {
         call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
     };
@@ -210,7 +210,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
     Ok((valid(name), flags.validated().map_err(|error| Problem::invalid_field("body", error.message))?))
 }
 
-/// Reads the archive again, now with the flags, and writes the form that servers accept.
+/// Repacks the staged archive into the package format that servers accept, applying the settings in `flags`.
 async fn pack(
     call: &Call,
     staged: &Staged,

@@ -101,8 +101,8 @@ impl Plan {
                 let SnapshotOwner::Release { app, live, next } = it.owner else { return None };
                 (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live, next))
             })?;
-            // The snapshot must belong to the latest push. A push records none on a volume that is at its
-            // snapshot limit, and an earlier push's data must not be used instead.
+            // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
+            // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
             let package = |number: u64| app.status.releases.get(&number).map(|it| it.template.package);
             if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
                 return None;
@@ -207,12 +207,13 @@ impl Plan {
         template.restarts += 1;
         let copies: BTreeMap<ResourceId, ResourceId> = self.databases.iter().copied().collect();
         for (engine, former) in &release.template.databases {
-            // Prefer the current binding, because a restored copy has its original's current passwords.
+            // Prefer the application's current database binding, because the restored database has the
+            // original's current passwords, not the old ones.
             let current = template.databases.get(engine).filter(|it| it.database == former.database);
             let mut binding = current.unwrap_or(former).clone();
             let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
             binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
-            // The application must not reach the original database, with its newer data, by address either.
+            // Also block the original database's IP addresses, so that the rolled-back application cannot reach its newer data.
             let addresses = &run.call.made(state.spec_of::<Database>(former.database))?.addresses;
             binding.former_hosts.extend(addresses.iter().map(ToString::to_string));
             binding.database = *run.call.made(copies.get(&former.database))?;
@@ -221,7 +222,7 @@ impl Plan {
         Ok(template)
     }
 
-    /// Sets the application's power, and its template if one is given.
+    /// Builds the command that starts or stops the application, and replaces its template if one is given.
     fn change(&self, run: &Run, power: Power, template: Option<Template>) -> Result<Command, Problem> {
         let app = self.app(run)?;
         let template = template.unwrap_or_else(|| app.spec.template.clone());
@@ -244,7 +245,8 @@ impl Plan {
                     .flat_map(|node| state.evictions_on(node.id))
                     .any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app))
         };
-        // Tasks and shells outlast a stop, and would keep the share in use.
+        // Look for running tasks and shells too: stopping the application does not end them, and they would
+        // keep the share in use.
         let task_of = move |state: &State| {
             state.app(app)?.status.tasks.iter().find(|(_, it)| !it.has_ended()).map(|(number, _)| *number)
         };
@@ -271,9 +273,9 @@ impl Plan {
         SnapshotOwner::Release { app: self.app, live: self.live, next: self.next }
     }
 
-    /// Abandons a rollback that has not changed the files yet, and restarts the live release. Removes the
-    /// snapshot, which the next rollback or push would mistake for its own, and the restored databases, whose
-    /// names it needs.
+    /// Abandons a rollback that has not changed the files yet, and restarts the live release. Removes this
+    /// rollback's snapshot, which the next rollback or push would mistake for its own. Also deletes the
+    /// restored databases, to free their names for the next rollback.
     async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
         renew(run).await?;
         let status = run.call.made(run.call.state.storage.volumes.get(&self.share))?;
@@ -297,7 +299,8 @@ impl Plan {
         let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
         let begun =
             run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
-        // A task started since the snapshot makes the revert fail. If this attempt took the snapshot, the files are unchanged.
+        // The revert is refused if a task has started since the snapshot. Abandon the rollback then, but only
+        // if this attempt took the snapshot, which proves that the files have not been reverted yet.
         if taken.is_some() && begun.as_ref().is_err_and(|it| it.status < 500) {
             self.abandon(run, taken).await?;
         }

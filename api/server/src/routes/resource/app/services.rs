@@ -14,7 +14,8 @@ use scp_state::apps::AppRecord;
 
 use crate::{call::Call, invalid::Invalid, v1, view};
 
-/// Timeout for the services' facts, so that an application is still shown promptly while its server fails.
+/// Timeout for fetching the services' status from their node, so that an application is shown promptly even
+/// if that node is failing.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Carries settings over to a new program: services keep their memory limits, and the variables of removed

@@ -51,7 +51,8 @@ pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::Autho
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
 
-/// The applications' domain and the given ones. The host names of routes are not included: any project can choose one.
+/// Returns the domains to which the CA certificate for browsers is restricted: the applications' domain and
+/// those in `given`. Routes' host names are not included, because any project can choose them.
 fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     const DOMAINS_MAX: usize = 64;
     let given = given
@@ -143,7 +144,7 @@ fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<
     Ok(())
 }
 
-/// The new value of an optional text.
+/// Applies a change to an optional text setting: `None` keeps the previous value, and an empty text clears it.
 fn optional(asked: Option<&str>, before: Option<&str>) -> Option<String> {
     asked.or(before).filter(|text| !text.is_empty()).map(str::to_owned)
 }

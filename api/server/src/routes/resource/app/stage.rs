@@ -39,8 +39,8 @@ const FILE_NAME_BYTES_MAX: usize = 255;
 const ARCHIVE_NAME: &str = "staged-package";
 /// The scheduler deletes an unused archive after this time.
 const KEPT_MS: u64 = 3_600_000;
-/// Maximum number of archives per user and project. A further one replaces the oldest, so users are not
-/// locked out by their own attempts.
+/// Maximum number of staged archives per user and project. A further upload replaces the oldest, so that
+/// abandoned uploads never block a new one.
 const OF_ONE_USER_MAX: usize = 2;
 const READ_BYTES: usize = 256 << 10;
 
@@ -94,7 +94,7 @@ pub(crate) async fn stage_package(
     let record = files::store(&call, id, project, ARCHIVE_NAME, Box::pin(bytes)).await?;
     let expires_at = call.cluster().now().plus_ms(KEPT_MS).into();
     call.step().commit(record).await?;
-    // The ids sort by time.
+    // Image ids sort by creation time, so this list has the oldest archive first.
     let earlier: Vec<ImageId> = (call.state.compute.images.values())
         .filter(|it| is_staged(it) && it.project == project && it.uploaded_by == user_of(&call))
         .map(|it| it.id)
@@ -116,7 +116,7 @@ fn is_staged(image: &Image) -> bool {
 }
 
 /// Finds one of the caller's staged archives; other users' archives are not found. Below format level 4 the
-/// uploader is not recorded, and only the archive's encryption identifies them.
+/// uploader is not recorded, so another user's archive is rejected only when its decryption fails.
 fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
     let found = call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|it| is_staged(it))?;
     let is_own = match found.uploaded_by {

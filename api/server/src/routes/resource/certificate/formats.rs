@@ -67,7 +67,7 @@ fn is_pfx(bytes: &[u8]) -> bool {
 }
 
 fn open_pfx(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12Archive, String> {
-    // With scrypt, a file could demand a gigabyte of memory.
+    // Disallow scrypt, whose parameters in an uploaded file could demand a gigabyte of memory.
     let limits = Pkcs12Limits::default().allow_scrypt(false);
     let opened = Pkcs12Archive::from_pkcs12_with_limits(bytes, password.unwrap_or_default(), &limits);
     opened.map_err(|error| match error {

@@ -5,7 +5,8 @@ use scp_workflow::dump::DatabaseLogin;
 
 use crate::{Code, call::Call, v1::Problem};
 
-/// Refuses a wrong password before the dump is uploaded. The proxy reports an unknown user.
+/// Refuses a wrong password before the dump is uploaded. An unknown user passes this check, and is reported
+/// later by the database proxy.
 pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), Problem> {
     let found = call.find_resource(Kind::Database, &login.name, None)?;
     let (name, Spec::Database(database)) = (&found.name, &found.spec) else { return Ok(()) };

@@ -10,9 +10,9 @@ use scp_state::State;
 use super::Look;
 use crate::v1;
 
-/// How far the state's record of the log archive's end may lag: it is updated every five minutes, while the
-/// archive runs every minute. For a restore time within this margin, the new database's primary decides,
-/// since it also knows the archive's gaps.
+/// Maximum lag between the real end of the WAL or binlog archive and the end recorded in the state: the log
+/// is archived every minute, but the state is updated only every five. A restore time within this margin is
+/// left for the new database's primary to check, since it also knows the archive's gaps.
 const UNTIL_LAGS_MS: u64 = 7 * 60 * 1000;
 
 /// Resolves which database, and which of its backups, to restore from.
@@ -79,8 +79,8 @@ pub(super) fn source<'a>(
 pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Database) -> Vec<String> {
     let main = state.main_schema(resource.id);
     let mut names: Vec<&Name> = database.schemas.iter().collect();
-    // If the original was deleted, put first the logical database that is named after a user: the first user
-    // still has the original's name.
+    // If the original database was deleted, identify the main logical database as the one with the same name
+    // as a user: it and the first user were both named after the original.
     names.sort_by_key(|name| (main != Some(*name), !database.users.contains_key(name)));
     names.into_iter().map(ToString::to_string).collect()
 }

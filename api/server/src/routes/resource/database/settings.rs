@@ -39,7 +39,7 @@ pub(super) fn change(
     body: &v1::DatabaseChange,
     invalid: &mut Invalid,
 ) {
-    // Members that run release 0.2 would ignore a new size.
+    // Refuse a change of memory or vCPUs until all servers are upgraded, because members on release 0.2 would ignore it.
     for (field, value) in [("memory_mib", body.memory_mib), ("vcpus", body.vcpus)] {
         let why = "cannot be changed until all servers are upgraded. See which are not: scpctl node list";
         invalid.check(value.is_none() || state.level >= Level::THIRD, field, why);
@@ -75,7 +75,8 @@ fn parse(setting: &Setting, text: &str, memory_mib: u64) -> Result<String, Strin
     value.ok_or_else(|| format!("takes {}", setting.values.describe(memory_mib)))
 }
 
-/// Checks the settings against the memory, because valid ones may be too large after a reduction.
+/// Checks that the engine settings fit in the database's memory. Previously valid settings may be too large
+/// after the memory is reduced.
 pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
     let memory_mib = database.resources.memory_mib;
     for setting in settings::all(database.engine) {

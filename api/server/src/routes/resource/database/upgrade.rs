@@ -22,8 +22,8 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// The version to store for a new database. `None` if the city cannot store one yet, and has only that of
-/// release 0.3.
+/// Returns the engine version to store for a new database. `None` stands for the version of release 0.3,
+/// which is the only choice until the city's format level can store a version.
 pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, String> {
     let software = Software::Engine(engine);
     let recipe = match stated {

@@ -24,8 +24,8 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
     }
     Ok(match engine {
         Engine::Postgres => {
-            // Reuse the other verifier's salt, because a client is sent one salt before it is known which
-            // password it has.
+            // Reuse the other verifier's salt, because SCRAM sends the client a single salt before the server
+            // knows which of the two passwords the client has.
             let salt = beside.and_then(|it| BASE64.decode(it.split(['$', ':']).nth(2)?.as_bytes()).ok());
             scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
         }
@@ -50,7 +50,7 @@ fn scram(password: &str, salt: &[u8]) -> String {
     format!("SCRAM-SHA-256${ROUNDS}:{salt}${stored}:{server}")
 }
 
-/// The users who have two passwords.
+/// The users who have two valid passwords because a password rotation is in progress.
 pub(super) fn rotating(database: &Database) -> Vec<String> {
     let users = database.users.iter().filter(|(_, stored)| verifiers(stored).count() > 1);
     users.map(|(user, _)| user.to_string()).collect()

@@ -1,4 +1,4 @@
-//! The pages of the login host. They contain no script, and cannot be framed.
+//! The pages of the host at which staff log in. They contain no script, and cannot be framed.
 
 use hyper::{Response, StatusCode, header::HeaderValue};
 use scp_model::staff::{Methods, Refusal};

@@ -1,4 +1,4 @@
-//! The login host, which the router serves itself.
+//! The host name at which users log in to staff-only sites, which the router serves itself.
 
 use std::sync::Arc;
 
@@ -72,7 +72,8 @@ async fn read_form(mut body: Incoming) -> Option<String> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Only a site that requires a login, and that admits the client's network, can be the destination.
+    /// Reads the login's destination site from the query. Fails unless that site requires a login and admits
+    /// the client's network.
     fn new(visit: Visit<'a>, query: &str) -> Result<Self, Failure> {
         let (table, target) = (visit.client.server.table(), field(query, "to"));
         let path = target.split('?').next().unwrap_or_default();
@@ -99,7 +100,7 @@ impl<'a> Attempt<'a> {
 
     async fn submit(&self, body: Incoming) -> Answer {
         let Visit { client, visitor, .. } = self.visit;
-        // Reject cross-origin posts, or another site could log the browser in to its own account.
+        // Reject cross-origin posts, or another site could log the browser in to an attacker's account (login CSRF).
         if self.visit.is_cross_origin() {
             return Err(Failure::CrossOrigin);
         }

@@ -3,8 +3,9 @@
 //! ```text
 //!  site ── state ──▶ login host (password, OpenID Connect, or its own cookie) ── ticket ──▶ site/.scp/login ── session cookie
 //! ```
-//! Each pass is signed for one audience. A ticket is valid for one site and for the browser that has the state's cookie, and a
-//! session for one site. The pass that gives single sign-on never leaves the login host, and neither does the password.
+//! Each pass (a token, such as a ticket or a session) is signed for one audience. A ticket is valid for one
+//! site and for the browser that has the state's cookie, and a session for one site. The pass that gives
+//! single sign-on never leaves the login host, and neither does the password.
 
 mod form;
 pub(super) mod login;
@@ -59,7 +60,7 @@ pub(super) struct Visit<'a> {
 }
 
 pub(super) enum Verdict {
-    /// Forwards the request, with the person if the site requires a login.
+    /// Forward the request to the backend, with the logged-in user if the site requires a login.
     Forward(Option<Person>),
     Respond(Response<Content>),
 }
@@ -128,7 +129,8 @@ fn ticket_audience(route: &Route, state: &str) -> String {
     format!("ticket {} {} {state}", route.host, route.owner)
 }
 
-/// Returns the digest of the state cookie. URLs contain only the digest, because they appear in logs.
+/// Returns the digest of the state cookie, which ties a login to one browser. URLs contain only the digest,
+/// because they appear in logs.
 fn state_of(cookie: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::digest(cookie.as_bytes()))
 }
@@ -186,7 +188,7 @@ impl Visit<'_> {
     }
 
     fn start_login(&self) -> Result<Response<Content>, Failure> {
-        // Reuse the existing cookie, because other tabs may be waiting for a ticket that is bound to it.
+        // Reuse an existing state cookie, because logins in progress in other tabs are bound to it.
         let cookie = self.cookie(STATE_COOKIE).map_or_else(random_text, Ok)?;
         let target = self.head.uri.path_and_query().map_or("/", |it| it.as_str());
         let query =
@@ -268,7 +270,7 @@ pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), F
     Ok(())
 }
 
-/// A caching proxy in front must not serve a restricted page to others.
+/// Forbids shared caching, so that a proxy in front of the router does not serve a restricted page to other users.
 pub(super) fn forbid_shared_caching(headers: &mut HeaderMap) {
     let is_replaced = |directive: &str| {
         let directive = directive.to_ascii_lowercase();

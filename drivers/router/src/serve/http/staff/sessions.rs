@@ -1,4 +1,4 @@
-//! Requests to `scpd`, and the cache of verified sessions, which spares most HTTP requests the wait for it.
+//! Requests to `scpd`, and the cache of verified sessions, which lets most HTTP requests proceed without waiting for `scpd`.
 
 use std::{
     collections::HashMap,
@@ -87,7 +87,7 @@ impl Sessions {
         Ok(Pass { text, audience })
     }
 
-    /// Verifies a session's pass, and returns its login. A cached login is rechecked in the background.
+    /// Verifies a session's signed token (pass), and returns its login. A cached login is rechecked in the background.
     pub(super) async fn check(self: &Arc<Self>, pass: &Pass) -> Result<Arc<Login>, Refusal> {
         match self.cached(pass) {
             Some(login) => Ok(login),

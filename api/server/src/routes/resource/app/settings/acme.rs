@@ -147,7 +147,7 @@ fn tsig_key(text: &str) -> Option<MacKey> {
         .then(|| MacKey { id: format!("{algorithm}:{name}"), secret })
 }
 
-/// Standard Base64, from either alphabet and with or without padding.
+/// Normalises a secret to standard Base64. Accepts the standard and URL-safe alphabets, with or without padding.
 fn base64_secret(text: &str) -> Option<String> {
     let text = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
     let bytes = BASE64_NOPAD.decode(text.as_bytes()).ok()?;

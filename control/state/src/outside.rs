@@ -43,7 +43,9 @@ impl State {
             CopyContent::Object(subject) => self.parts_of_copy(subject),
             CopyContent::AuditEntries { .. } => Vec::new(),
         };
-        copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())))
+        // Once the original is deleted, a copy in another project follows the class of the owner's project.
+        let fallback = matches!(copy.place, CopyPlace::Project { .. }).then(|| rules.class());
+        copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())).or(fallback))
     }
 
     /// The current data class of an outside copy.

@@ -436,7 +436,7 @@ async fn writes_beyond_the_bound_are_refused_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_speaks_for_another_or_nonsense_is_refused_and_changes_nothing() {
+async fn a_malformed_request_is_refused_and_changes_nothing() {
     let group = Group::of(3, whole_log).await;
     let before = group.member(ONE).status().term;
     // Malformed requests must be refused without a panic.

@@ -28,6 +28,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// Retry.
 const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent unauthenticated peers: a rack of servers joining together.
 const STRANGERS_MAX: usize = 64;
 /// Maximum concurrent connections of API clients. Each costs a task and its flow control buffers.
@@ -101,7 +102,8 @@ async fn greet(
 async fn client(shared: &Arc<Shared>, connection: &quinn::Connection) {
     let Ok(Ok(streams)) = timeout(OPENING_TIMEOUT, connection.accept_bi()).await else { return };
     shared.ports.service.client(duplex(streams, Arc::new(()))).await;
-    // Closing discards undelivered data, so the handler must not return before its last data has arrived.
+    // Closing discards unsent data, such as the reason for a refusal, so the client gets time to close first.
+    let _ = timeout(CLOSING_TIMEOUT, connection.closed()).await;
     connection.close(CloseCode::Goodbye.number().into(), b"the session is over");
 }
 

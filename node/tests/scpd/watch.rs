@@ -4,7 +4,7 @@ use futures::future::try_join_all;
 use scp_api::{
     client::Client,
     cluster::Consistency,
-    native::{Filter, SubjectKind, Subscription, WatchClient, WatchEnd},
+    native::{Filter, NativeError, SubjectKind, Subscription, WatchClient, WatchEnd},
     v1::TokenRequest,
 };
 use scp_model::{DepartmentId, RequestId, Subject};
@@ -52,6 +52,9 @@ const DEPARTMENTS: Filter = Filter { kind: Some(SubjectKind::Department), subjec
 async fn a_watch_goes_on_at_another_node_when_its_own_is_gone() {
     let servers = Site::new().city(3).await;
     let keys = keys(&servers[0]).await;
+    let stream = scp_mesh::client::connect(servers[1].config.mesh_address, &keys.authority).await;
+    let refused = WatchClient::open(stream.expect("it is there"), "no token").await.err();
+    assert!(matches!(refused, Some(NativeError::Refused(_))), "{refused:?}");
     let client = watch(&servers[1], &keys).await;
     let mut subscription = client.subscribe(DEPARTMENTS, None).await.expect("it begins");
     for number in 1..=3 {

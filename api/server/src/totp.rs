@@ -190,7 +190,7 @@ async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -
     let (request, actor) = (RequestId(Uuid::new_v4()), Actor::User(used.user, Some(address.to_canonical())));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
     // If there is no Raft leader, use a short timeout: the login has already spent time waiting for a leader,
-    // and its client gives up after ten seconds.
+    // and a client of release 0.3 gives up after ten seconds.
     let within =
         if cluster.agreement().leader.is_some() { RECORDED_WITHIN } else { Duration::from_millis(500) };
     match timeout(within, cluster.propose(proposal)).await {

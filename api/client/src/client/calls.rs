@@ -53,7 +53,7 @@ pub(super) fn made(id: &Option<String>) -> Option<String> {
 impl Client {
     /// Logs in. The token goes into [`Client::with_token`].
     pub async fn login(&self, request: &TokenRequest) -> Result<Token> {
-        self.create(&["v1", "tokens"], request).await
+        self.request_token(request).await
     }
 
     pub async fn whoami(&self) -> Result<Whoami> {

@@ -112,9 +112,9 @@ plant_settings() {
     scpctl alert add "https://127.0.0.1:4430/$(mark webhook)" --name hook
 }
 
-# What the account `nobody` can read or list on this server. The root of sandboxes has only mount points and copies of public files of /etc.
+# What the account `nobody` can read or list on this server. The root of sandboxes, also of jobs, has only mount points and copies of public files of /etc.
 readable() {
-    find /var/lib/scp /run/scp -xdev -mindepth 1 -path '*/sandboxes/root' -prune -o \( -type f -o -type d \) -print0 2>/dev/null |
+    find /var/lib/scp /run/scp -xdev -mindepth 1 \( -path '*/sandboxes/root' -o -path /run/scp/jobs/root \) -prune -o \( -type f -o -type d \) -print0 2>/dev/null |
         xargs -0 setpriv --reuid 65534 --regid 65534 --clear-groups sh -c 'for f; do [ -r "$f" ] && echo "$f"; done; true' sh || true
 }
 

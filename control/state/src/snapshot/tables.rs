@@ -2,7 +2,10 @@
 
 use scp_model::{Level, Timestamp, Unit, image::Image, keys::CityKeys, unit::Eviction};
 
-use super::row::{Head, RowOf, VmEviction};
+use super::{
+    Rows,
+    row::{Head, RowOf, VmEviction},
+};
 use crate::State;
 
 pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {

@@ -33,7 +33,7 @@ pub fn run(tests: &[Test], arguments: &[String], namespaces: &str, script: &str)
     let named = tests
         .iter()
         .filter(|test| filters.is_empty() || filters.iter().any(|filter| fits(test.name, filter)));
-    let mut status = ExitCode::SUCCESS;
+    let (mut passed, mut failed) = (0, 0);
     for test in named.filter(|test| test.is_nightly || !has("--ignored")) {
         if has("--list") {
             println!("{}: test", test.name);
@@ -41,10 +41,14 @@ pub fn run(tests: &[Test], arguments: &[String], namespaces: &str, script: &str)
             println!("test {} ... ignored, nightly", test.name);
         } else if passes(test) {
             println!("test {} ... ok", test.name);
+            passed += 1;
         } else {
             println!("test {} ... FAILED", test.name);
-            status = ExitCode::FAILURE;
+            failed += 1;
         }
     }
-    status
+    if !has("--list") {
+        println!("test result: {passed} passed; {failed} failed");
+    }
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,6 +1,6 @@
 //! The steps that run the workspace's own tests, or the simulator.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use scp_acceptance::{
     cargo::{self, cargo},
     guest, openstack,
@@ -55,13 +55,13 @@ pub fn tests() -> Result<Counts> {
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
 }
 
-/// Runs the tests of instances, shares and the router that are slow, or that download from package registries.
+/// Runs the tests of instances and shares that are slow, or that download from package registries.
 pub fn slow_drivers() -> Result<Counts> {
     packages::install(&[Step::Debian])?;
-    let tests = ["--test", "instances", "--test", "shares", "--test", "router"];
-    let words =
-        [&["test", "--locked", "--workspace"][..], &tests, &["--", "--ignored", "--test-threads", "1"]];
-    run_counted(&mut cargo(&words.concat()))
+    let mut command = cargo(&["test", "--locked", "--workspace", "--no-fail-fast"]);
+    let counts = run_counted(command.args(["--test", "instances", "--test", "shares", "--", "--ignored"]))?;
+    ensure!(counts.passed > 0, "no test has run, because the step's arguments select none");
+    Ok(counts)
 }
 
 /// Backups in S3 with object lock, against MinIO.

@@ -115,13 +115,20 @@ async fn a_clone_is_filled_from_a_snapshot_in_the_replicas() {
     let source: ResourceId = id_in(&os.made("volume", json!({ "size": 1 })).await).parse().unwrap();
     city.cluster.allow_snapshots();
     city.cluster.state.lock().unwrap().storage.volumes.get_mut(&source).unwrap().contents = Contents::Equal;
-    let clone = os.made("volume", json!({ "source_volid": source.to_string() })).await;
+    let made =
+        os.post(VOLUMES, json!({ "volume": { "source_volid": source.to_string() } })).await.expect(202);
+    let clone: ResourceId = made["volume"]["id"].as_str().unwrap().parse().unwrap();
     assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
     sleep(Duration::from_secs(20)).await;
     let state = city.cluster.snapshot();
-    let revert = state.revert_of(id_in(&clone).parse().unwrap()).expect("no node has written it");
+    let revert = state.revert_of(clone).expect("no node has written it");
     assert!(state.has_snapshot(source, revert.id));
     assert!(state.compute.images.values().all(|it| it.is_deleted && it.is_in_replicas()));
+
+    let path = format!("{VOLUMES}/{clone}");
+    assert_eq!(os.get(&path).await.expect(200)["volume"]["status"], "creating");
+    city.cluster.state.lock().unwrap().storage.volumes.get_mut(&clone).unwrap().reverting = None;
+    assert_eq!(os.get(&path).await.expect(200)["volume"]["status"], "available");
 }
 
 #[tokio::test(start_paused = true)]

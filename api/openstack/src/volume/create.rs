@@ -177,7 +177,7 @@ impl VolumePlan {
     }
 }
 
-/// Creates a volume that is not a clone. It is `available` on return.
+/// Creates a volume that is not a clone.
 pub(crate) async fn create(os: &mut Os, new: NewVolume) -> Result<ResourceId> {
     let (volume, _) = plan(os, new)?;
     volume.create(os).await

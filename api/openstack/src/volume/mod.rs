@@ -97,6 +97,8 @@ pub(super) fn status(os: &Os, resource: &Resource, volume: &Volume) -> &'static 
         _ if os.state.storage.volumes.get(&resource.id).is_some_and(|status| status.is_lost()) => "error",
         _ if os.state.fill_of(resource.id).is_some() => "restoring-backup",
         Some(_) => "in-use",
+        // A volume can be neither read nor copied until a snapshot's data is written into it.
+        None if os.state.is_reverting(resource.id) => "creating",
         None if attribute(&os.state, resource, RESERVED).is_some() => "attaching",
         None => "available",
     }

@@ -97,7 +97,12 @@ pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
     })
     .context("the database does not become ready")?;
     let node = city.local(asked)?;
-    for statement in ["CREATE TABLE numbers (n bigint)", "CREATE TABLE visits (n bigint)"] {
+    // `status` warns of a large MariaDB table without a key. A key on `n` would hide duplicated rows.
+    let numbers = match engine {
+        Engine::Postgres => "CREATE TABLE numbers (n bigint)",
+        Engine::Mysql => "CREATE TABLE numbers (n bigint, id bigint AUTO_INCREMENT PRIMARY KEY INVISIBLE)",
+    };
+    for statement in [numbers, "CREATE TABLE visits (n bigint)"] {
         city.runtime.block_on(database.numbers(&node, statement)).context("its table cannot be made")?;
     }
     Ok(database)

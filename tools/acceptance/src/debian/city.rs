@@ -45,14 +45,14 @@ pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n1.refuses("scpctl storage add n1 /dev/vdc --yes", "which holds volumes").map(drop)
 }
 
-/// Restarts `n1`. Checks that VM `old` moves away first, and that `n1` returns with its disk and accepts VMs.
+/// Restarts `n1`. Checks that VM `old` migrates live first, and that `n1` returns with its disk and accepts VMs.
 pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.shows(&format!("scpctl node restart n1 --yes --timeout {WITHIN_S}"), "n1 is back")?;
     n1.console.log_in_after_boot()?;
     n1.shows("journalctl --boot -1 --unit scpd | grep remove", "carried out op=remove vm")?;
     n2.until("scpctl node list | grep 'n1 .* up'")?;
     n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
-    has_started(n2, "old", 3)?;
+    n2.shows("scpctl events --about vm", "has moved live from n1 to n2")?;
     n2.shows("virsh list", "running").map(drop)
 }
 
@@ -72,7 +72,8 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
 pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.console.restart()?;
     n2.shows("journalctl --boot -1 --unit scpd | grep guest", "is switched off")?;
-    has_started(n2, "old", 4)?;
+    // This is only the third boot, because the live migration did not restart the guest.
+    has_started(n2, "old", 3)?;
     has_started(n2, "web", 2)?;
     n2.until("scpctl vm list | grep 'web.*running'")?;
     web_answers(n2, n1)

@@ -88,10 +88,11 @@ rescue_database() {
     status=$? && tail -n 20 "$dir"/*.log && return $status
 }
 
-# new_pack VOLUME: backs up a new volume, and prints the largest new pack, which holds its data.
+# new_pack VOLUME: backs up a new volume, and prints the new pack of the size of its data. The data lies within one segment,
+# so restic cuts the volume and its image into the same blobs, and the volume needs them all.
 new_pack() {
-    { touch "$1.mark" && random_volume "$1" 8 && scpctl backup target run nas --wait && eventually is_restic_idle; } >&2 &&
-        find nas/projects/*/data -type f -newer "$1.mark" -printf '%s %p\n' | sort -n | tail -1 | cut -d' ' -f2
+    { touch "$1.mark" && random_volume "$1" 3 && scpctl backup target run nas --wait && eventually is_restic_idle; } >&2 &&
+        find nas/projects/*/data -type f -newer "$1.mark" -size +3M -printf '%s %p\n' | sort -n | head -1 | cut -d' ' -f2 | grep .
 }
 flip_pack() { dd if="$1" bs=1 skip=2M count=1 status=none | LC_ALL=C tr '\0-\377' '\1-\377\0' | dd of="$1" bs=1 seek=2M conv=notrunc status=none; }
 meets_damage() {

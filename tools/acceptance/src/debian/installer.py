@@ -228,8 +228,10 @@ def replacement(n1, n2):
         boot_degraded(n1, n2, "uefi", "n1b")
     n1.shows("! echo erase | scp-boot-disks add /dev/vda 2>&1", "is in use")
     n1.shows("! scp-boot-disks add /dev/vdb 2>&1", "was not changed")
+    # GRUB's installation must not depend on the progress of the resync.
+    n1.ssh("sysctl dev.raid.speed_limit_min=1 dev.raid.speed_limit_max=1")
     n1.ssh("echo erase | scp-boot-disks add /dev/vdb")
-    n1.ssh(r"grep -E 'recovery|\[UU\]' /proc/mdstat")
+    n1.until("the resync", lambda: n1.ssh("grep recovery /proc/mdstat"))
 
 
 STAGES = [

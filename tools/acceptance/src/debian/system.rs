@@ -19,6 +19,9 @@ use crate::{
 
 /// What tests and demos use on a server beside the packages of [`Step::Servers`].
 const TOOLS: &str = "binutils,ca-certificates,jq,kmod,libnss-myhostname,openssl,python3-venv";
+/// What the CLI test tables also use on a server, beside the packages of [`Step::Runtimes`].
+/// `dbconfig-no-thanks` keeps the package `glewlwyd` from setting up a database.
+const TABLE_TOOLS: [&str; 4] = ["cpio", "dbconfig-no-thanks", "mtools", "xorriso"];
 
 /// Runs the CLI test tables and the chaos scenarios on servers with Debian 13, which has newer database
 /// engines and language runtimes.
@@ -26,7 +29,7 @@ pub fn test_on_debian_13() -> Result<()> {
     packages::install(&[Step::Debian])?;
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
-    let debian = directory("trixie")?;
+    let debian = directory_with("trixie", &[packages::names(Step::Runtimes), TABLE_TOOLS.to_vec()].concat())?;
     let mut tables = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
     tables.env("SCP_SLOW_TABLES", "1").env("SCP_INSTALLER", guest::installer::iso()?);
     tables.env("SCP_FOREIGN_OVA", guest::foreign::ova()?).env("SCP_TOFU", crate::openstack::install_tofu()?);
@@ -37,7 +40,12 @@ pub fn test_on_debian_13() -> Result<()> {
 /// Returns a directory with a Debian system, built once for each suite and list of packages. The system
 /// starts no service, and its apt uses the test servers' mirror.
 pub fn directory(suite: &str) -> Result<PathBuf> {
-    let included = format!("--include={},{TOOLS}", packages::names(Step::Servers).join(","));
+    directory_with(suite, &[])
+}
+
+fn directory_with(suite: &str, further_packages: &[&'static str]) -> Result<PathBuf> {
+    let names = [packages::names(Step::Servers), further_packages.to_vec()].concat();
+    let included = format!("--include={},{TOOLS}", names.join(","));
     let mut hasher = DefaultHasher::new();
     (include_str!("system.rs"), &included).hash(&mut hasher);
     let all = guest::cache_dir()?.join(format!("system-{suite}"));

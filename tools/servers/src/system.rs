@@ -43,7 +43,9 @@ impl Server {
         symlink(debian, own.join("lower")).context("the server has a system already")?;
         let programs = env::current_exe()?.ancestors().nth(2).map(PathBuf::from);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).map(PathBuf::from);
-        let shared = [env::home_dir(), repository, programs, Some(runs_dir())].into_iter().flatten();
+        let binaries = env::var_os("SCP_BINARIES").and_then(|dir| std::path::absolute(dir).ok());
+        let shared =
+            [env::home_dir(), repository, programs, binaries, Some(runs_dir())].into_iter().flatten();
         let lines: String = shared.map(|dir| format!("{}\n", dir.display())).collect();
         run::write(&own.join("shared"), &lines)
     }

@@ -31,6 +31,7 @@ pub fn test_on_debian_13() -> Result<()> {
     cargo::build_binaries()?;
     let debian = directory_with("trixie", &[packages::names(Step::Runtimes), TABLE_TOOLS.to_vec()].concat())?;
     let mut tables = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
+    tables.arg("--").args(crate::tunnels::KERNEL_TESTS.map(|test| format!("--skip={test}")));
     tables.env("SCP_SLOW_TABLES", "1").env("SCP_INSTALLER", guest::installer::iso()?);
     tables.env("SCP_FOREIGN_OVA", guest::foreign::ova()?).env("SCP_TOFU", crate::openstack::install_tofu()?);
     cargo::run(tables.env(VARIABLE, &debian).env("SCP_GUEST_IMAGE", guest::image()?))?;

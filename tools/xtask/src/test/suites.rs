@@ -86,6 +86,7 @@ pub fn slow_tables() -> Result<Counts> {
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
+    command.arg("--").args(tunnels::KERNEL_TESTS.map(|test| format!("--skip={test}")));
     command.env("SCP_INSTALLER", guest::installer::iso()?);
     command.env("SCP_FOREIGN_OVA", guest::foreign::ova()?);
     command.env("SCP_TOFU", openstack::install_tofu()?);

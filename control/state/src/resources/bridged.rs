@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use scp_model::{
-    Kind, Rejection, ResourceId, ResourceKey, VmId,
+    Epoch, Kind, Rejection, ResourceId, ResourceKey, VmId,
     network::{
         egress::TUNNEL_PORT,
         lan::Lan,
@@ -41,13 +41,15 @@ impl State {
         let project = self.resources.get(&key)?.project?;
         let vms = self.users_of(key).filter_map(|it| self.compute.vms.get(&self.spec_of::<Port>(it.id)?.vm?));
         let listeners = self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
+        // A rehearsal's VMs have their originals' ids and later epochs. The lowest epoch makes the copies yield the LAN.
+        let claimed = |epoch: Epoch| if self.backups.lineage.is_rehearsal { Epoch(0) } else { epoch };
         Some(Lan {
             uplink: self.each::<ExternalNetwork>().position(|(it, _)| it.id == external)?,
             servers: server_addresses(self).filter(IpAddr::is_ipv4).collect(),
             platform_ports: listeners.map(|it| it.port()).chain([TUNNEL_PORT]).collect(),
             reaches_servers: self.each::<ExternalNetwork>().any(|(_, it)| it.reaches_servers),
             allowed: self.tenancy.projects.get(&project)?.egress.clone(),
-            epochs: vms.filter_map(|vm| Some((vm.id, vm.placement?.epoch))).collect(),
+            epochs: vms.filter_map(|vm| Some((vm.id, claimed(vm.placement?.epoch)))).collect(),
         })
     }
 }

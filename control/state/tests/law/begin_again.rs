@@ -261,3 +261,22 @@ fn a_lost_disk_is_filled_in_place_where_its_data_fits_and_is_usable_only_when_co
         "the added disk could reserve the size, but not hold the data"
     );
 }
+
+#[test]
+fn the_bridged_vm_of_a_rehearsal_yields_the_lan_to_its_original() {
+    let world = crate::trash::city(
+        "create external_network office range=192.168.1.0/24 gateway=192.168.1.1
+        create network office external=office
+        create subnet office network=office range=192.168.1.0/24 pools=192.168.1.3-192.168.1.29
+        create-connected web replicas=2 networks=office
+        bind web a",
+    );
+    let claim = |state: &State| {
+        let lan = state.resources_of(Kind::Network).find_map(|it| state.lan_of(it.id));
+        lan.expect("office is bridged").epochs.into_values().next().expect("web is placed").0
+    };
+    let mut rehearsal = world.state.clone();
+    rehearsal.expect_rehearsal();
+    assert_eq!(claim(&rehearsal), 0);
+    assert!(claim(&world.state) > 0);
+}

@@ -3,21 +3,24 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Actor, CityId, Command, DepartmentId, Digest, ImageId, JoinTokenId, Name, NodeId, ProjectId, Proposal,
-    PublicKey, RequestId, Resources, Timestamp, UserId, VmId,
+    Actor, CityId, Command, DepartmentId, Digest, ImageId, JoinTokenId, Name, NodeId, PROTOCOL, ProjectId,
+    Proposal, PublicKey, RequestId, Resources, Timestamp, UserId, VmId,
     command::{
         AdmitNode, CreateImage, CreateJoinToken, CreateProject, CreateUser, CreateVm, InitCity, SetQuota,
+        VmAttachments,
     },
     image::{ImageContent, ImageFormat, Visibility},
     node::{Compute, NodeProfile},
     tenancy::{CityRole, Quota},
     vm::VmSpec,
+    volume::VmDisk,
 };
 use scp_state::{State, node_id_of};
 
 const DEPARTMENT: DepartmentId = DepartmentId::from_u128(1);
 const ZONES: u64 = 8;
-const PROJECTS: u64 = 200;
+/// About 100 VMs in each project. Every VM has a port, and a project's default quota is 500 ports.
+const PROJECTS: u64 = 20_000;
 const IMAGES: u64 = 8;
 
 /// The VM sizes, each with its percentage of all VMs.
@@ -69,8 +72,8 @@ fn profile(number: u64) -> NodeProfile {
         country: "PT".parse().expect("PT is a country"),
         mesh_address: "127.0.0.1:1".parse().expect("an address"),
         api_address: "127.0.0.1:2".parse().expect("an address"),
-        software: "0.1.0".into(),
-        protocol: 1,
+        software: env!("CARGO_PKG_VERSION").into(),
+        protocol: PROTOCOL,
         // By default, vCPUs are overcommitted fourfold.
         capacity: Resources { vcpus: 128, memory_mib, disk_mib: 8 << 20 },
         reserved: Resources::default(),
@@ -92,6 +95,9 @@ impl Fleet {
         let (state, now) = (State::default(), Timestamp(1_000_000));
         let mut city = Self { state, now, leader: first.node, proposals: 0, vms: 0 };
         city.init(first);
+        let raise = city.state.raise_level(city.leader, now).expect("a new city is at the first level");
+        city.lead(raise);
+        assert_eq!(city.state.level.0, PROTOCOL, "the city is at this release's format level");
         (1..nodes).for_each(|number| city.join(number));
         (0..PROJECTS).for_each(|number| city.project(number));
         (0..IMAGES).for_each(|number| city.image(number));
@@ -210,6 +216,7 @@ impl Fleet {
             )
         };
         let id = VmId::from_u128(id(5, number));
-        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })));
+        let attachments = Some(VmAttachments { network: Default::default(), disk: VmDisk::Ephemeral });
+        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments })));
     }
 }

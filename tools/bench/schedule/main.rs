@@ -1,8 +1,9 @@
 //! Benchmarks placement in a large city, through the state machine: each VM is created, planned and bound by commands that
-//! `State::apply` applies in place; nothing is published, sent or stored.
+//! `State::apply` applies in place; nothing is published, sent or stored. The city is at the current format level: each VM
+//! has a memory overhead, and a port in its project's network.
 //!
 //! # What is measured
-//! - **Fill**: 6,100 nodes of two sizes in 8 zones. VMs of five flavors and eight images are requested in batches until one is
+//! - **Fill**: 6,700 nodes of two sizes in 8 zones. VMs of five flavors and eight images are requested in batches until one is
 //!   refused; a tenth are bound to a zone, and a tenth are in anti-affinity groups of five. Nodes report the image copies that
 //!   the scheduler requests. The time is taken after 2,000,000 placements. Nomad's C2M placed 2,000,000 containers on 6,100
 //!   clients in 22 minutes. That time includes its network, log and clients, and ours does not: the ratio shows only the order
@@ -40,7 +41,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Number of VMs created between two scheduler rounds. It is small enough for one round to place them all.
 const BATCH: u64 = COMMANDS_MAX as u64 / 4 * 3;
-const NODES: u64 = 6_100;
+const NODES: u64 = 6_700;
 const VMS: u64 = 2_000_000;
 /// Every this many scheduler rounds, a placement is checked against an exhaustive search of all nodes.
 const CHECK_EVERY: usize = 250;

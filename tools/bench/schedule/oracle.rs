@@ -8,6 +8,13 @@ use std::{
 use scp_model::{NodeId, Resources, image::ReplicaStatus, node::Node, vm::Vm};
 use scp_state::State;
 
+/// Memory overhead of a VM without volumes, as in control/state/src/overhead.rs.
+const OVERHEAD: Resources = Resources { vcpus: 0, memory_mib: 128, disk_mib: 0 };
+
+fn needs(vm: &Vm) -> Resources {
+    vm.spec.resources.plus(OVERHEAD)
+}
+
 /// Counts the violated placement constraints of all VMs.
 pub fn violations(state: &State) -> u64 {
     let mut taken: BTreeMap<NodeId, Resources> = BTreeMap::new();
@@ -20,7 +27,7 @@ pub fn violations(state: &State) -> u64 {
             continue;
         };
         let sum = taken.entry(id).or_default();
-        *sum = sum.plus(vm.spec.resources);
+        *sum = sum.plus(needs(vm));
         found += u64::from(!takes_vms(node));
         found += u64::from(vm.spec.zone.as_ref().is_some_and(|zone| *zone != node.profile.zone));
         if let Some(group) = &vm.spec.anti_affinity {
@@ -44,7 +51,7 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     let replicas = state.compute.images.get(&vm.spec.image).map(|image| &image.replicas);
     let feasible = state.nodes.values().filter(|node| state.obstacle(vm, node).is_none());
     let best = feasible.min_by_key(|node| {
-        let (after, offered) = (state.free(node).minus(vm.spec.resources), state.offered(node));
+        let (after, offered) = (state.free(node).minus(needs(vm)), state.offered(node));
         let taken = |free: u64, offered: u64| (offered - free) * 1_000_000 / offered.max(1);
         let memory = taken(after.memory_mib, offered.memory_mib);
         let near = match replicas.and_then(|replicas| replicas.get(&node.id)) {
@@ -58,11 +65,11 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     best.map(|node| node.id)
 }
 
-/// Allocated memory, as a percentage of the memory of the nodes that accept VMs.
+/// Allocated memory, including overhead, as a percentage of the memory of the nodes that accept VMs.
 pub fn fullness(state: &State) -> f64 {
     let offered: u64 =
         state.nodes.values().filter(|node| takes_vms(node)).map(|node| state.offered(node).memory_mib).sum();
     let placed = state.compute.vms.values().filter(|vm| vm.placement.is_some());
-    let promised: u64 = placed.map(|vm| vm.spec.resources.memory_mib).sum();
+    let promised: u64 = placed.map(|vm| needs(vm).memory_mib).sum();
     promised as f64 * 100.0 / offered as f64
 }

@@ -27,6 +27,8 @@ use crate::{
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a reader waits for the first replica of a new volume; less than a client's default deadline.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a backup waits for a head to resolve the blocks that a crash has left unverified.
+const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One or several frozen volumes.
 pub struct Captured<T> {
@@ -44,8 +46,13 @@ pub async fn freeze(
 ) -> Result<Captured<FrozenVolume>, ClusterError> {
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     await_replica(proposer, engines, volume).await;
+    let awaits_head = |state: &State| {
+        sources(state, proposer.me(), volume)
+            .is_ok_and(|nodes| nodes.iter().all(|node| is_unsettled(state, volume, node.id)))
+    };
+    wait_while(proposer, SETTLEMENT_TIMEOUT, awaits_head).await;
     let state = proposer.published.state();
-    let (nodes, server) = (sources(&state, proposer.me(), volume)?, share_server(&state, volume));
+    let (nodes, server) = (settled_sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
     // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
     if let Some(server) = server.filter(|it| *it == proposer.me() || state.level >= scp_model::Level::FOURTH)
@@ -119,12 +126,33 @@ async fn await_replica(proposer: &Proposer, engines: &Engines, volume: ResourceI
     let is_awaited = |state: &State| {
         sources(state, proposer.me(), volume).is_ok_and(|nodes| is_being_created(state, volume, nodes[0].id))
     };
-    let mut applied = proposer.published.applied();
-    let created =
-        async { while is_awaited(&proposer.published.state()) && applied.changed().await.is_ok() {} };
     if engines.volumes.is_some() {
-        let _ = tokio::time::timeout(CREATION_TIMEOUT, created).await;
+        wait_while(proposer, CREATION_TIMEOUT, is_awaited).await;
     }
+}
+
+async fn wait_while(proposer: &Proposer, limit: Duration, holds: impl Fn(&State) -> bool) {
+    let mut applied = proposer.published.applied();
+    let ended = async { while holds(&proposer.published.state()) && applied.changed().await.is_ok() {} };
+    let _ = tokio::time::timeout(limit, ended).await;
+}
+
+fn is_unsettled(state: &State, volume: ResourceId, node: NodeId) -> bool {
+    let replica = state.storage.volumes.get(&volume).and_then(|it| it.replicas.get(&node));
+    replica.is_some_and(|it| it.storage.is_unsettled)
+}
+
+/// The [`sources`] that a backup may read. A replica that gets no head serves its unverified blocks, so that its data
+/// can be rescued, but a backup would report them as intact.
+fn settled_sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
+    let mut nodes = sources(state, me, volume)?;
+    nodes.retain(|node| !is_unsettled(state, volume, node.id));
+    if nodes.is_empty() {
+        return Err(ClusterError::refused(format!(
+            "the volume has not been verified since a crash; try again in a minute, or see: scpctl volume show {volume}"
+        )));
+    }
+    Ok(nodes)
 }
 
 /// The nodes of the current replicas, at least one. Intact, existing replicas come first, and among them the local one.
@@ -221,4 +249,52 @@ pub(crate) async fn sync(
 pub(crate) async fn sync_here(engines: &Engines, volume: ResourceId) -> Result<(), String> {
     let Some(apps) = &engines.apps else { return Ok(()) };
     apps.sync_share(volume).await.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::{
+        Epoch, Name, PublicKey, Resources,
+        node::{Compute, NodeProfile},
+        volume::{Replica, ReplicaStorage, VolumeStatus},
+    };
+
+    use super::*;
+
+    const VOLUME: ResourceId = ResourceId::from_u128(1);
+
+    fn with_replicas(unsettled: [bool; 2]) -> State {
+        let (mut state, mut status) = (State::default(), VolumeStatus::default());
+        let profile = NodeProfile {
+            name: Name::new("n1").expect("a name"),
+            zone: Name::new("z1").expect("a name"),
+            country: "PT".parse().expect("a country"),
+            mesh_address: "127.0.0.1:7100".parse().expect("an address"),
+            api_address: "127.0.0.1:8443".parse().expect("an address"),
+            software: String::new(),
+            protocol: scp_model::PROTOCOL,
+            capacity: Resources::default(),
+            reserved: Resources::default(),
+            compute: Compute::Tcg,
+        };
+        let (epoch, since) = (Epoch(1), Timestamp(0));
+        for (id, is_unsettled) in [NodeId(1), NodeId(2)].into_iter().zip(unsettled) {
+            let storage = ReplicaStorage { is_unsettled, ..ReplicaStorage::default() };
+            let replica =
+                Replica { epoch, since, storage, is_in_sync: true, disk: None, defect: None, accepted: None };
+            status.replicas.insert(id, replica);
+            state.nodes.insert(id, Node::new(id, PublicKey::default(), profile.clone(), since));
+        }
+        state.storage.volumes.insert(VOLUME, status);
+        state
+    }
+
+    #[test]
+    fn an_unsettled_replica_can_be_downloaded_but_not_backed_up() {
+        let (one, both) = (with_replicas([true, false]), with_replicas([true, true]));
+        let nodes = settled_sources(&one, NodeId(1), VOLUME).unwrap();
+        assert_eq!(nodes.iter().map(|it| it.id).collect::<Vec<_>>(), [NodeId(2)]);
+        assert!(matches!(settled_sources(&both, NodeId(1), VOLUME), Err(ClusterError::Refused { .. })));
+        assert_eq!(sources(&both, NodeId(1), VOLUME).unwrap().len(), 2);
+    }
 }

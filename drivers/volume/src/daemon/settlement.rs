@@ -2,7 +2,8 @@
 //!
 //! Only a head can consult the witnesses, so the replica reports that it is *unsettled*, and the city grants it a head. Blocks
 //! that this head leaves unverified have no reachable witness. They are copied as a guest would read them, because otherwise
-//! a volume could not be backed up while it is on one disk. For the same reason a backup proceeds if no head arrives.
+//! a volume could not be backed up while it is on one disk. If no head arrives, the replica serves its readers anyway;
+//! from format level 4 on, `scpd` takes no backup from it.
 
 use std::{cell::Cell, io, time::Duration};
 
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_stops_waiting_only_if_no_head_arrives() {
+    fn a_reader_stops_waiting_only_if_no_head_arrives() {
         let (activity, now) = (Activity::default(), Instant::now());
         activity.recovered_at.set(Some(now));
         assert!(!activity.is_head_overdue(now) && activity.is_head_overdue(now + HEAD_WITHIN));

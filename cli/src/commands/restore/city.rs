@@ -9,7 +9,7 @@ use crate::{app::App, commands::operation, error::Result, moment::moment};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The last backups up to this time [default: the time that the city was rebuilt to, or the newest]
+    /// Restore the newest backups made by this time [default: the time chosen for the city's rebuild, or no limit]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     to: Option<Time>,
     /// Only this backup target [default: the one that the city was rebuilt from, then the others]

@@ -51,7 +51,7 @@ pub struct Publish {
 
 #[derive(Debug, clap::Args)]
 pub struct Install {
-    /// An entry of scpctl app catalog; without a city, one of this city
+    /// The application to install, as listed by scpctl app catalog; NAME alone means one that this city published
     #[arg(value_name = "CITY:NAME")]
     entry: String,
     #[command(flatten)]

@@ -77,8 +77,12 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
             match condition(&core) {
                 Condition::Sound => {}
                 Condition::Failed(why) => {
+                    tracing::error!(why, "the disk failed; Raft waits for it");
+                    inner.restarting(&why);
+                    // A stop request must not cancel this: after a cancelled shutdown, every call to openraft panics.
+                    let void_from = core.close().await;
                     tokio::select! {
-                        () = reopen(&inner, &core, &why) => break,
+                        () = reopen(&inner, void_from) => break,
                         () = asked(&mut stop) => return,
                     }
                 }
@@ -240,10 +244,7 @@ fn condition(core: &Core) -> Condition {
 }
 
 /// Replaces a `Core` whose disk failed, as soon as the disk works again.
-async fn reopen(inner: &Arc<Inner>, core: &Core, why: &str) {
-    tracing::error!(why, "the disk failed; Raft waits for it");
-    inner.restarting(why);
-    let void_from = core.close().await;
+async fn reopen(inner: &Arc<Inner>, void_from: Option<u64>) {
     loop {
         tokio::time::sleep(inner.parts.config.retry).await;
         match Core::open(&inner.parts, void_from).await {

@@ -18,6 +18,7 @@ pub(crate) use self::founding::ABROAD;
 
 use std::path::{Path, PathBuf};
 
+use scp_api::cluster::ClusterError;
 use scp_model::{Command, NodeId};
 
 use crate::{
@@ -35,7 +36,7 @@ use crate::{
     quic::{Papers, Tier},
     recorder::{Recorder, SharedRecord},
     upgrade::{self, Upgrade},
-    workload::{self, Done, Ledger, Outcomes, Task, What, request_id},
+    workload::{self, Ledger, Outcome, Outcomes, Task, What, request_id},
     world::{Shared, World},
 };
 
@@ -384,8 +385,21 @@ impl SimulatedCity {
         Ok(())
     }
 
-    /// Sends a command to one host until it responds, bypassing the clients. Used for setup.
+    /// Gets a command applied through one host, bypassing the clients. Used for setup.
     fn ask(&mut self, at: usize, command: Command) -> Result<(), Violation> {
+        let mut outcome = self.ask_once(at, command.clone())?;
+        // The simulator's small log segments allow so few bytes in flight that one round of the scheduler can use them all.
+        if matches!(&outcome, Outcome::Failed(why) if *why == ClusterError::Overloaded.to_string()) {
+            (0..1_000_000 / WINDOW_US).try_for_each(|_| self.tick())?;
+            outcome = self.ask_once(at, command.clone())?;
+        }
+        match outcome {
+            Outcome::Answered(answer) if answer.result.is_ok() => Ok(()),
+            other => Err(Violation(format!("a command was refused: {command:?}: {other:?}"))),
+        }
+    }
+
+    fn ask_once(&mut self, at: usize, command: Command) -> Result<Outcome, Violation> {
         let request = request_id(&mut self.rng);
         let task = Task { client: 0, request, what: What::Write(command) };
         let host = &self.hosts[at];
@@ -398,12 +412,7 @@ impl SimulatedCity {
             answered = done.or(answered.take());
             answered.is_some()
         })?;
-        match answered {
-            Some(Done { outcome: workload::Outcome::Answered(answer), .. }) if answer.result.is_ok() => {
-                Ok(())
-            }
-            other => Err(Violation(format!("a command was refused: {other:?}"))),
-        }
+        Ok(answered.expect("the wait ends with an answer").outcome)
     }
 
     fn states(&self) -> Option<Vec<(NodeId, scp_state::State)>> {

@@ -79,7 +79,7 @@ pub enum Command {
         /// The most that it may store, for example 500GiB; 0 stops new backups
         #[arg(long, value_name = "SIZE", value_parser = quantity::mib_limit)]
         quota: u64,
-        /// The server that stores the partner's backups [default: unchanged; at first, the server that scpctl connects to]
+        /// The server that stores the partner's backups [default: unchanged; at first, the server that you are connected to]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
         /// The longest retention that it may choose [default: 400d]

@@ -114,11 +114,11 @@ pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
 
 impl Daemon {
     async fn execute(&self, request: Request) -> io::Result<Option<Opening>> {
-        // Before data is copied, a head should resolve the unverified blocks. Snapshots proceed anyway if no head arrives in
-        // time. A format conversion never does, because its new checksums would hide any damage from a later head.
+        // Before data is copied, a head should resolve the unverified blocks. Readers proceed anyway if no head arrives in
+        // time. Snapshots and format conversions never do, because a later head could not correct their copies.
         let awaits_head = !self.settlement.is_head_overdue(tokio::time::Instant::now());
-        let copies = matches!(request, Request::Freeze { .. } | Request::TakeSnapshot(_));
-        if copies && awaits_head || matches!(request, Request::NextRound) {
+        let keeps_copy = matches!(request, Request::TakeSnapshot(_) | Request::NextRound);
+        if keeps_copy || awaits_head && matches!(request, Request::Freeze { .. }) {
             self.ensure_settled(Duration::ZERO).await?;
         }
         match request {

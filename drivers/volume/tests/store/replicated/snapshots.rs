@@ -204,3 +204,17 @@ async fn a_backup_after_a_power_cut_waits_until_damage_is_replaced() {
     tokio::join!(backup, mirror.open_after_crash(&[0, 1]));
     eventually(async || !mirror.file(0).await.storage.is_unsettled).await;
 }
+
+#[tokio::test]
+async fn an_unverified_replica_without_a_head_can_be_read_but_takes_no_snapshot() {
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.write_and_cut_power().await;
+    mirror.flip(0, 100);
+    mirror.order_replica(0, StorageOrder::default()).await;
+    eventually(async || mirror.file(0).await.storage.is_unsettled).await;
+    tokio::time::sleep(std::time::Duration::from_secs(61)).await;
+    let (driver, from) = (&mirror.nodes[0].driver, mirror.address(0));
+    let refused = driver.take_snapshot(FIRST, &[(VOLUME, vec![from])]).await.unwrap_err();
+    assert!(refused.to_string().contains("has not been verified"), "{refused}");
+    driver.freeze(LINEAGE, from).await.unwrap();
+}

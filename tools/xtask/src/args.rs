@@ -77,7 +77,10 @@ pub enum Task {
     Nightly {
         #[command(flatten)]
         options: Chaos,
-        /// List the scenarios
+        /// Skip the steps that have passed on this commit or a later one
+        #[arg(long, value_name = "COMMIT")]
+        since: Option<String>,
+        /// List the steps and scenarios, with their last results
         #[arg(long, exclusive = true)]
         list: bool,
     },

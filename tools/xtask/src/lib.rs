@@ -52,7 +52,7 @@ fn run(task: Task) -> Result<()> {
         Task::Fuzz { seconds } => fuzz::fuzz(seconds),
         Task::Bench { name, json } => bench::bench(name.as_deref(), json),
         Task::Chaos(options) => chaos::chaos(&options),
-        Task::Nightly { list: false, options } => nightly::nightly(&options),
+        Task::Nightly { list: false, options, since } => nightly::nightly(&options, since.as_deref()),
         Task::Nightly { list: true, .. } => nightly::list(),
         Task::Mutants { target: None, json } => mutants::mutants(json),
         Task::Mutants { target: Some(MutantTarget::Demo { figures }), .. } => demo::seeded::check(&figures),

@@ -40,11 +40,6 @@ pub fn test(names: &[String]) -> Result<()> {
     run(&steps)
 }
 
-/// Runs the nightly steps.
-pub fn nightly() -> Result<()> {
-    run(&NIGHTLY.iter().collect::<Vec<_>>())
-}
-
 fn run(steps: &[&TestStep]) -> Result<()> {
     let has_cities = steps.iter().any(|step| step.0 != QUICK.0);
     if has_cities {

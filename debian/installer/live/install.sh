@@ -51,6 +51,8 @@ in_target chpasswd "${options[@]}" <<<"root:$password"
 systemd-id128 new >/target/etc/machine-id
 in_target ssh-keygen -A >/dev/null
 (umask 077 && echo "InitiatorName=iqn.1993-08.org.debian:01:$(systemd-id128 new)" >/target/etc/iscsi/initiatorname.iscsi)
+# setupcon keeps the image's US keymap if that is newer than the settings, as it seems to be when the server's clock is behind.
+rm -f /target/etc/console-setup/cached_*.kmap.gz
 in_target setupcon --save-only
 
 echo "5/5 Installing the boot loader"

@@ -61,12 +61,12 @@ class Server:
         self.ports = [switch_port(f"{self.name}p{at}", vlan) for at in range(ports)]
         self.log, self.qemu, self.seen = Path(f"{self.name}.log"), None, 0
 
-    def power_on(self, firmware, disks, sticks=(), cd=None):
+    def power_on(self, firmware, disks, sticks=(), cd=None, clock="utc"):
         """The CD or the first stick comes first in the boot order. A reboot ends QEMU."""
         self.cut_power()
         progress(f"{self.name} starts by {firmware} with {disks}")
         words = f"qemu-system-x86_64 -accel tcg -cpu {PROCESSOR} -m 4096 -nodefaults -no-reboot -vga std -display none -serial stdio"
-        words += f" -monitor unix:{self.name}.monitor,server,nowait -device virtio-rng-pci -M q35"
+        words += f" -monitor unix:{self.name}.monitor,server,nowait -device virtio-rng-pci -rtc base={clock} -M q35"
         if firmware == "uefi":
             if not Path(f"{self.name}.nvram").exists():
                 shutil.copy("/usr/share/OVMF/OVMF_VARS_4M.ms.fd", f"{self.name}.nvram")

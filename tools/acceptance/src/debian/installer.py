@@ -135,7 +135,8 @@ def answer_file(_, n2):
     Path("answers.fat").unlink(missing_ok=True)
     run("mkfs.fat", "-C", "-n", "SCP-ANSWERS", "answers.fat", "8192")
     run("mcopy", "-i", "answers.fat", "answers.txt", "::")
-    n2.power_on("bios", [new_disk("n2a")], [new_disk("answers", "8M", "answers.fat", "raw")], "scp.iso")
+    # The clock is behind the medium's files, as with an empty CMOS battery.
+    n2.power_on("bios", [new_disk("n2a")], [new_disk("answers", "8M", "answers.fat", "raw")], "scp.iso", clock="2020-01-01")
     n2.expect("executed automatically")
     n2.seen = 0
     start_installer(n2, 0)
@@ -152,6 +153,7 @@ def no_reinstallation(n1, n2):
 def identities(n1, n2):
     start(n1, n2)
     n2.ssh(f"grep -F '{re.search('password = .(.*).', Path('answers.txt').read_text())[1]}' /etc/shadow")
+    n2.ssh("dumpkeys --keys-only </dev/tty1 | grep -iE '^keycode +39 = .*(ccedilla|00e7)'")
     command = "cat /etc/machine-id /etc/iscsi/initiatorname.iscsi && cut -d ' ' -f 2 /etc/ssh/*.pub && findmnt -no UUID /"
     command += " && md5sum /var/lib/systemd/random-seed && virsh capabilities | grep '<uuid>'"
     lines = f"{n1.ssh(command)}\n{n2.ssh(command)}".splitlines()

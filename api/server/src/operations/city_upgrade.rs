@@ -101,7 +101,7 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     for server in &servers {
         let (name, status) = (&server.node.name, server.settle(Step::Status).await?);
         match status.phase {
-            Phase::Current => server.check_recovery().boxed().await?,
+            Phase::Current => {}
             Phase::Prepared => outdated.push(server.id),
             _ => return Err(server.unprepared(&status.message)),
         }
@@ -117,6 +117,9 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
             .remedy(
                 "give all servers the same apt sources, or the same files in /var/lib/scp-upgrade/packages",
             ));
+    }
+    for server in &servers {
+        server.check_recovery().boxed().await?;
     }
     Ok(outdated)
 }
@@ -145,13 +148,23 @@ async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(
     Ok(all)
 }
 
-/// If the most recent installation failed on `node`, returns the faults that already existed before it. A
-/// successful upgrade yields `None`, because it keeps no checkpoints.
-fn faults_before_failure(call: &Call, node: NodeId) -> Option<String> {
-    let upgrades = call.state.operations.all().filter(|it| it.work.is_city_upgrade() && it.is_published);
-    let saved = &upgrades.max_by_key(|it| it.epoch)?.checkpoints;
+/// What was already wrong when an upgrade reached a server.
+struct Baseline {
+    /// The ids of the [`faults`].
+    faults: String,
+    before: restart::Before,
+}
+
+/// Returns the baseline of `node` if the most recent upgrade stopped there. That includes a stop before the installation: a
+/// server is empty during its own check, so its faults can first appear during the next server's drain. A successful upgrade
+/// yields `None`, because it keeps no checkpoints.
+fn baseline_of_failure(call: &Call, node: NodeId) -> Option<Baseline> {
+    let upgrades = call.state.operations.all().filter(|it| it.work.is_city_upgrade());
+    let started = upgrades.filter(|it| it.is_published || it.checkpoints.contains_key("faults"));
+    let saved = &started.max_by_key(|it| it.epoch)?.checkpoints;
     let server: NodeId = saved.get(STAGE)?.split(' ').next()?.parse().ok()?;
-    saved.get("faults").filter(|_| server == node).cloned()
+    let faults = saved.get("faults").filter(|_| server == node)?.clone();
+    Some(Baseline { faults, before: serde_json::from_str(saved.get("before")?).ok()? })
 }
 
 struct Server<'a> {
@@ -223,16 +236,20 @@ impl<'a> Server<'a> {
             .remedy("remove the cause, and repeat the command. Without a mirror: scpctl upgrade --offline")
     }
 
-    /// Fails if a fault from this server's last, failed upgrade persists. The upgrade must not move on in
-    /// that case, because the same Debian updates would break the next server too.
+    /// If the last upgrade stopped at this server, fails while a new fault persists, and waits for the server's replicas.
+    /// Otherwise the next stage would accept these faults as old ones, and the same Debian updates would break the next server.
     async fn check_recovery(&self) -> Result<()> {
-        let Some(known) = faults_before_failure(&self.run.call, self.id) else { return Ok(()) };
-        let faults = faults(self.host.client().await?, &self.node.id).await?;
-        let Some((_, why)) = faults.into_iter().find(|it| !known.contains(&it.0)) else { return Ok(()) };
-        let name = &self.node.name;
-        Err(refused(format!("nothing was installed: {name} has not recovered from its last upgrade"))
-            .because(why)
-            .remedy("repair or stop what does not work, and repeat the command. See: scpctl status"))
+        let Some(baseline) = baseline_of_failure(&self.run.call, self.id) else { return Ok(()) };
+        let (client, name) = (self.host.client().await?, &self.node.name);
+        let faults = faults(client, &self.node.id).await?;
+        if let Some((_, why)) = faults.into_iter().find(|it| !baseline.faults.contains(&it.0)) {
+            let what =
+                format!("nothing was installed: a fault remains from the upgrade that stopped at {name}");
+            return Err(refused(what)
+                .because(why)
+                .remedy("repair or stop what does not work, and repeat the command. See: scpctl status"));
+        }
+        restart::wait_for_resync(&self.host, client, &self.node, &baseline.before.stale).await
     }
 
     async fn upgrade(&self) -> Result<()> {

@@ -8,7 +8,11 @@ use std::{
 
 use axum::http::Method;
 use scp_api::cluster::upgrade::{Phase, Status, Step};
-use scp_model::{Level, NodeId, node::Compute};
+use scp_model::{
+    Epoch, Level, NodeId, ResourceId,
+    node::Compute,
+    volume::{Contents, Replica, VolumeStatus},
+};
 use scp_state::level::ROLLBACK_MS_MAX;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -68,6 +72,34 @@ async fn finish(city: &FakeCity, second: NodeId, path: &str, outcome: Status) ->
     (city.get("admin", path).await.ok(), phases)
 }
 
+fn break_qemu(city: &FakeCity, node: NodeId) {
+    let mut state = city.cluster.snapshot();
+    state.nodes.get_mut(&node).expect("it has joined").profile.compute =
+        Compute::None { reason: "QEMU fails".into() };
+    city.cluster.reset(state);
+}
+
+async fn assert_repetition_is_refused(city: &FakeCity) {
+    let repeated = city.get("admin", &start(city).await).await.ok();
+    assert!(repeated["error"]["detail"].to_string().contains("that stopped at second"), "{repeated}");
+}
+
+async fn create_volume(city: &FakeCity) -> ResourceId {
+    crate::redundancy::create(city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await
+}
+
+/// Gives the volume a replica on each node, which is in sync unless its node is `stale`.
+fn replicate(city: &FakeCity, volume: ResourceId, stale: Option<NodeId>) {
+    let mut state = city.cluster.snapshot();
+    let (epoch, since, storage) = (Epoch(1), state.time, Default::default());
+    let good = Replica { epoch, since, storage, is_in_sync: true, disk: None, defect: None, accepted: None };
+    let replicas =
+        state.nodes.keys().map(|id| (*id, Replica { is_in_sync: stale != Some(*id), ..good })).collect();
+    let status = VolumeStatus { replicas, contents: Contents::Equal, ..VolumeStatus::default() };
+    state.storage.volumes.insert(volume, status);
+    city.cluster.reset(state);
+}
+
 /// Whether the format level could rise after `after_ms`, if all servers had the next release.
 fn may_rise(city: &FakeCity, after_ms: u64) -> bool {
     let mut state = city.cluster.snapshot();
@@ -104,21 +136,51 @@ async fn a_cancelled_upgrade_finishes_its_server_and_starts_no_other() {
 #[tokio::test(start_paused = true)]
 async fn a_server_that_fails_its_check_is_rolled_back_and_stops_the_upgrade() {
     let (city, second, path) = installing().await;
-    let mut state = city.cluster.snapshot();
-    state.nodes.get_mut(&second).expect("it has joined").profile.compute =
-        Compute::None { reason: "QEMU fails".into() };
-    city.cluster.reset(state);
+    break_qemu(&city, second);
     let (ended, phases) = finish(&city, second, &path, status(Phase::Installed)).await;
     assert_eq!(phases, [Phase::RolledBack, Phase::Prepared], "{ended}");
     assert!(ended["error"]["reason"].to_string().contains("runs no VMs"), "{ended}");
     assert!(!may_rise(&city, 0) && may_rise(&city, ROLLBACK_MS_MAX));
 
-    city.cluster.packages().insert(second, status(Phase::Current));
-    let repeated = city.get("admin", &start(&city).await).await.ok();
-    assert!(repeated["error"]["detail"].to_string().contains("second has not recovered"), "{repeated}");
+    // The server has packages to install again if the rollback has replaced its scpd.
+    for phase in [Phase::Current, Phase::Prepared] {
+        city.cluster.packages().insert(second, status(phase));
+        assert_repetition_is_refused(&city).await;
+    }
 
     city.cluster.packages().insert(second, Status { version: "3".into(), ..status(Phase::Prepared) });
     let mixed = city.get("admin", &start(&city).await).await.ok();
     assert!(mixed["error"]["detail"].to_string().contains("n1 would have scpd 2, and second 3"), "{mixed}");
     assert!(!may_rise(&city, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_that_appears_during_a_drain_also_stops_the_repeated_upgrade() {
+    let city = FakeCity::risen().await;
+    let (second, volume) = (city.add_node("second"), create_volume(&city).await);
+    // The drain lasts while the server has the only current replica.
+    replicate(&city, volume, Some(city.cluster.node));
+    let path = start(&city).await;
+    break_qemu(&city, second);
+    replicate(&city, volume, None);
+    let (ended, _) = finish(&city, second, &path, status(Phase::Prepared)).await;
+    assert!(ended["error"]["detail"].to_string().contains("has stopped before second"), "{ended}");
+    assert_repetition_is_refused(&city).await;
+    assert_eq!(city.cluster.packages()[&second].phase, Phase::Prepared);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_upgrade_waits_for_the_replicas_of_the_server_that_failed() {
+    let (city, second, path) = installing().await;
+    let volume = create_volume(&city).await;
+    replicate(&city, volume, Some(second));
+    let (ended, _) = finish(&city, second, &path, status(Phase::RolledBack)).await;
+    assert_eq!(ended["phase"], "failed", "{ended}");
+
+    city.cluster.packages().insert(second, status(Phase::Prepared));
+    let path = start(&city).await;
+    assert_eq!(city.cluster.packages()[&second].phase, Phase::Prepared);
+    replicate(&city, volume, None);
+    let (ended, phases) = finish(&city, second, &path, status(Phase::Prepared)).await;
+    assert_eq!((&ended["phase"], phases), (&json!("succeeded"), [Phase::Kept; 2]), "{ended}");
 }

@@ -48,7 +48,7 @@ pub async fn freeze(
     await_replica(proposer, engines, volume).await;
     let awaits_head = |state: &State| {
         sources(state, proposer.me(), volume)
-            .is_ok_and(|nodes| nodes.iter().all(|node| is_unsettled(state, volume, node.id)))
+            .is_ok_and(|nodes| nodes.iter().all(|node| may_be_corrected(state, volume, node.id)))
     };
     wait_while(proposer, SETTLEMENT_TIMEOUT, awaits_head).await;
     let state = proposer.published.state();
@@ -142,20 +142,29 @@ fn is_unsettled(state: &State, volume: ResourceId, node: NodeId) -> bool {
     replica.is_some_and(|it| it.storage.is_unsettled)
 }
 
-/// The [`sources`] that a backup may read. A replica that gets no head serves its unverified blocks, so that its data
-/// can be rescued, but a backup would report them as intact.
+/// Whether the replica has unverified blocks, and another reachable replica may be their witness. A stale replica that was placed
+/// after the last head cannot be one.
+fn may_be_corrected(state: &State, volume: ResourceId, node: NodeId) -> bool {
+    let Some(status) = state.storage.volumes.get(&volume) else { return false };
+    let mut reachable = status.replicas.iter().filter(|(id, it)| **id != node && state.is_there(**id, it));
+    is_unsettled(state, volume, node) && reachable.any(|(_, it)| it.is_in_sync || it.epoch <= status.epoch)
+}
+
+/// The [`sources`] that a backup may read. It refuses unverified blocks that a head could still correct, because it would report
+/// them as intact. Without a witness it copies them: the only remaining replica needs a backup most.
 fn settled_sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
     let mut nodes = sources(state, me, volume)?;
-    nodes.retain(|node| !is_unsettled(state, volume, node.id));
+    nodes.retain(|node| !may_be_corrected(state, volume, node.id));
     if nodes.is_empty() {
         return Err(ClusterError::refused(format!(
-            "the volume has not been verified since a crash; try again in a minute, or see: scpctl volume show {volume}"
+            "the volume has not been verified since a crash; try again in a minute. A VM's volume is verified only while \
+             the VM has a server that is up. See: scpctl volume show {volume}"
         )));
     }
     Ok(nodes)
 }
 
-/// The nodes of the current replicas, at least one. Intact, existing replicas come first, and among them the local one.
+/// The nodes of the current replicas, at least one. Intact, existing and settled replicas come first, and among them the local one.
 fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
     let status = state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
     if let Some(fill) = status.fill {
@@ -178,6 +187,7 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
         (
             status.replicas[&node.id].storage.damaged_blocks > 0,
             is_being_created(state, volume, node.id),
+            is_unsettled(state, volume, node.id),
             node.id != me,
         )
     });
@@ -255,7 +265,7 @@ pub(crate) async fn sync_here(engines: &Engines, volume: ResourceId) -> Result<(
 mod tests {
     use scp_model::{
         Epoch, Name, PublicKey, Resources,
-        node::{Compute, NodeProfile},
+        node::{Compute, Evidence, Liveness, NodeProfile},
         volume::{Replica, ReplicaStorage, VolumeStatus},
     };
 
@@ -296,5 +306,22 @@ mod tests {
         assert_eq!(nodes.iter().map(|it| it.id).collect::<Vec<_>>(), [NodeId(2)]);
         assert!(matches!(settled_sources(&both, NodeId(1), VOLUME), Err(ClusterError::Refused { .. })));
         assert_eq!(sources(&both, NodeId(1), VOLUME).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn the_only_reachable_replica_is_backed_up_although_it_is_unsettled() {
+        let mut state = with_replicas([true, true]);
+        let mut replaced = state.clone();
+        let evidence = Evidence { leader_silence_ms: 0, observers: Vec::new() };
+        state.nodes.get_mut(&NodeId(1)).unwrap().liveness = Liveness::Down { since: Timestamp(0), evidence };
+        let status = replaced.storage.volumes.get_mut(&VOLUME).unwrap();
+        status.replicas.get_mut(&NodeId(1)).unwrap().is_in_sync = false;
+        for state in [&state, &replaced] {
+            let nodes = settled_sources(state, NodeId(2), VOLUME).unwrap();
+            assert_eq!(nodes.iter().map(|it| it.id).collect::<Vec<_>>(), [NodeId(2)]);
+        }
+        // A stale replica can be a witness if a head has written to it.
+        replaced.storage.volumes.get_mut(&VOLUME).unwrap().epoch = Epoch(2);
+        assert!(settled_sources(&replaced, NodeId(2), VOLUME).is_err());
     }
 }

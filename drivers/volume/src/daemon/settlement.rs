@@ -3,7 +3,7 @@
 //! Only a head can consult the witnesses, so the replica reports that it is *unsettled*, and the city grants it a head. Blocks
 //! that this head leaves unverified have no reachable witness. They are copied as a guest would read them, because otherwise
 //! a volume could not be backed up while it is on one disk. If no head arrives, the replica serves its readers anyway;
-//! it takes no snapshot, and from format level 4 on, `scpd` takes no backup from it.
+//! it takes no snapshot, and from format level 4 on, `scpd` takes no backup from it while a witness is reachable.
 
 use std::{cell::Cell, io, time::Duration};
 

@@ -62,6 +62,9 @@ struct Journal {
     files: BTreeMap<String, Written>,
     #[serde(default)]
     snapshots: Snapshots,
+    /// The ids of the VMs and applications that were running when the export was last started.
+    #[serde(default)]
+    running: BTreeSet<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -114,6 +117,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         .databases
         .iter_mut()
         .for_each(|it| it.spec.users.retain(|user| !user.starts_with(&dumps.user)));
+    directory.review_earlier_data(&description, app)?;
     warn_if_running(&description, app);
     let downloaded = tokio::select! {
         downloaded = directory.download_all(&description, &dumps, app) => downloaded,
@@ -142,10 +146,21 @@ impl Args {
     }
 }
 
+/// A VM or an application, which changes the project's data unless it is stopped.
+struct Writer<'a> {
+    id: &'a String,
+    name: &'a str,
+    is_stopped: bool,
+}
+
+fn writers(description: &Description) -> impl Iterator<Item = Writer<'_>> {
+    let vms = description.vms.iter().map(|it| (&it.id, &it.name, it.phase == v1::VmPhase::Stopped));
+    let apps = description.apps.iter().map(|it| (&it.id, &it.name, it.spec.phase == v1::AppPhase::Stopped));
+    vms.chain(apps).map(|(id, name, is_stopped)| Writer { id, name, is_stopped })
+}
+
 fn warn_if_running(description: &Description, app: &App) {
-    let vms = description.vms.iter().filter(|it| it.phase != v1::VmPhase::Stopped);
-    let apps = description.apps.iter().filter(|it| it.spec.phase != v1::AppPhase::Stopped);
-    let running: Vec<&str> = vms.map(|it| it.name.as_str()).chain(apps.map(|it| it.name.as_str())).collect();
+    let running: Vec<&str> = writers(description).filter(|it| !it.is_stopped).map(|it| it.name).collect();
     if !running.is_empty() {
         app.out.talk(format!(
             "warning: each file shows its own moment, and lacks later writes. For a final export, stop these first: {}",
@@ -219,6 +234,7 @@ impl Directory {
                     login,
                     files: BTreeMap::new(),
                     snapshots: Snapshots::default(),
+                    running: BTreeSet::new(),
                 }
             }
         };
@@ -266,6 +282,28 @@ impl Directory {
         let path = self.path.join(UNFINISHED).join(PARTS);
         create_dirs(&path).map_err(|error| CliError::file(&path, &error))?;
         Ok(path)
+    }
+
+    /// Discards the data of an interrupted export if a writer was stopped since, because the user then expects its last writes.
+    fn review_earlier_data(&mut self, description: &Description, app: &App) -> Result<()> {
+        let (parts, journal) = (self.parts()?, &mut self.journal);
+        let items = description.items().into_iter();
+        let changing = items.filter(|it| matches!(it, Item::Volume(_) | Item::Share(_) | Item::Dump(..)));
+        let paths: BTreeSet<String> = changing.map(|it| it.path()).collect();
+        let files = journal.files.iter_mut().filter(|(path, _)| paths.contains(*path)).map(|(_, it)| it);
+        if let Some(it) = writers(description).find(|it| it.is_stopped && journal.running.contains(it.id)) {
+            app.out
+                .talk(format!("{} was stopped meanwhile, so disks, shares and dumps start again.", it.name));
+            files.for_each(|written| written.version.clear());
+            journal.snapshots.forget_all(&parts);
+        } else if let Some(oldest) = files.map(|it| it.taken_at.0).chain(journal.snapshots.oldest()).min() {
+            app.out.talk(format!(
+                "warning: data from the interrupted export can lack the writes since {}. For current data, name a new directory",
+                v1::Time(oldest)
+            ));
+        }
+        journal.running = writers(description).filter(|it| !it.is_stopped).map(|it| it.id.clone()).collect();
+        self.save_journal()
     }
 
     fn missing<'a>(&self, items: &[Item<'a>]) -> Vec<Item<'a>> {

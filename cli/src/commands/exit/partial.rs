@@ -10,7 +10,7 @@ use std::{
 };
 
 use scp_client::{client::ClientError, problem::Code, v1};
-use scp_model::backoff::Backoff;
+use scp_model::{Timestamp, backoff::Backoff};
 use scp_workflow::problem::found;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -101,6 +101,17 @@ impl Snapshots {
             // Ignore a missing file, because the download may not have started.
             let _ = fs::remove_file(path(dir, &[id, &volume]));
         }
+    }
+
+    pub fn forget_all(&mut self, dir: &Path) {
+        while let Some(id) = self.taken.first().map(|it| it.id.clone()) {
+            self.forget(&id, dir);
+        }
+    }
+
+    /// When the oldest snapshot was taken.
+    pub fn oldest(&self) -> Option<Timestamp> {
+        self.taken.iter().map(|it| it.taken_at.0).min()
     }
 
     /// Returns the snapshots that the city has deleted since the export was interrupted. Returns none if the

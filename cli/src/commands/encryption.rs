@@ -190,7 +190,9 @@ async fn report_old_keys(app: &App) -> Result<()> {
     for hold in client.list_backup_targets().await?.items.into_iter().filter_map(|it| it.hold) {
         app.out.talk(format!("warning: {hold}"));
     }
-    app.out.talk("Keep the old code too, until a backup has succeeded.");
+    app.out.talk(
+        "Keep the old code as long as the earlier backups: only it rebuilds the city as it was before now.",
+    );
     Ok(())
 }
 

@@ -169,7 +169,7 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
     // Size of the volume whose restore is interrupted by the test cases marked `slow`.
     let size_mib = if is_slow() { 400 } else { 0 };
     table::play_with_data(
-        &Options { count: if is_slow() { 4 } else { 2 }, libvirt: true },
+        &Options { count: if is_slow() { 5 } else { 2 }, libvirt: true },
         &["backups"],
         size_mib,
     );

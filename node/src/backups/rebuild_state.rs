@@ -45,6 +45,8 @@ use crate::{
 const SCRATCH: &str = "rebuild";
 const STOPPED: &str = "backups to this target stopped when the recovery code was replaced. If the lost city got another \
                        target afterwards, that target has newer data: rebuild from it instead";
+const REPLACED: &str = "this recovery code was replaced later, and is in force again; the newer code does not open this city. \
+                        If the code was disclosed, replace it again: scpctl encryption replace-code";
 
 pub struct FoundState {
     /// The state, prepared for the recovery from `target`.
@@ -170,13 +172,17 @@ impl Search<'_> {
         self.daemon.rebuild_step.send_replace(text);
     }
 
-    async fn open_city(&self, target: &Target) -> Result<(Repository, Listing)> {
+    async fn open_city(&mut self, target: &Target) -> Result<(Repository, Listing)> {
         let entries = self.connection.run(target.list_sealed()).await?;
         ensure!(
             !entries.is_empty(),
             "the target has no backup of the city's state: its first run has not finished"
         );
         let seed = self.code.seed();
+        if entries.last().is_some_and(|it| scp_keys::unseal_key(&Wrapped(it.sealed.clone()), &seed).is_none())
+        {
+            self.warnings.push(REPLACED.to_owned());
+        }
         for entry in entries {
             let Some(password) = scp_keys::unseal_key(&Wrapped(entry.sealed), &seed) else { continue };
             let repository = target.city(&password.to_string());

@@ -201,7 +201,8 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
             "targets",
             "backup targets",
             &targets,
-            "Add a target in an empty location: scpctl backup target add NAME URL --wait",
+            "Their backups do not expire: remove them and their files once a target in an empty location has replaced them. \
+             To add it: scpctl backup target add NAME URL --wait",
         ),
         old_key(
             "schedules",

@@ -118,7 +118,7 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
     let LocalRebuilt { begun, target, snapshot, partner, warnings } = rebuilt;
     let city = &begun.city.city;
     app.out.talk(format!(
-        "{city} is restored to its state at {} (snapshot {snapshot:.8}); its data follows from the target {target}. The recovery code stays the same. \
+        "{city} is restored to its state at {} (snapshot {snapshot:.8}); its data follows from the target {target}. The recovery code that you gave is in force. \
          Users log in with their passwords, once they trust the new CA: scpctl context show --ca",
         begun.backup_of
     ));

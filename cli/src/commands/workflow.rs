@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{Read, Write},
+    os::unix::fs::MetadataExt,
     path::Path,
 };
 
@@ -30,18 +31,26 @@ pub async fn run_here<T: DeserializeOwned>(request: &Request, app: &App) -> Resu
 }
 
 /// Runs a workflow and returns its result. Its input files are uploaded to `project`.
-pub async fn perform<T: DeserializeOwned>(
+pub async fn perform<T: DeserializeOwned>(request: Request, project: Option<String>, app: &App) -> Result<T> {
+    perform_with(request, project, async |_| Ok(()), app).await
+}
+
+/// Like [`perform`], but `complete` finishes the request after its input files are uploaded.
+pub async fn perform_with<T: DeserializeOwned>(
     mut request: Request,
     project: Option<String>,
+    complete: impl AsyncFnOnce(&mut Request) -> Result<()>,
     app: &App,
 ) -> Result<T> {
     if !runs_on_servers(&mut request, app).await? {
+        complete(&mut request).await?;
         return run_here(&request, app).await;
     }
     let client = app.client().await?;
     for file in request.files() {
         *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
+    complete(&mut request).await?;
     let started = client.start_operation(&request, app.global.timeout).await?;
     match follow_through_outages(started, app).await {
         Err(error) if *error.code == *Code::NoRoom.text() && is_export(&request) => {
@@ -123,8 +132,26 @@ fn needs_postgres_17(path: &Path) -> bool {
     is_read && header.starts_with(b"PGDMP") && header[5..] >= [1, 15][..]
 }
 
+/// Whether a rename to `path` delivers the data. It would replace a device, or the link `/dev/stdout`, instead of writing to it.
+fn is_replaceable(path: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let is_stream = |fd: u8| identity(Path::new(&format!("/dev/fd/{fd}"))) == identity(path);
+    match path.metadata() {
+        _ if files::is_stdin(path) => false,
+        Ok(existing) => existing.is_file() && !(path.is_symlink() && (0..=2).any(is_stream)),
+        Err(_) => true,
+    }
+}
+
 /// Lets `fill` write a private temporary file, which replaces `path` only if that succeeds.
 pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
+    if !is_replaceable(path) {
+        return Err(CliError::usage(format!("{} is not a regular file", path.display()))
+            .because(
+                "an export appears only when it is complete, so it cannot go to standard output or a device",
+            )
+            .remedy("name a new file, such as export.dump"));
+    }
     let failed = |error: std::io::Error| CliError::file(path, &error);
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let part =

@@ -262,15 +262,15 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
     let plan = settle_files(plan, &owner, before, app);
     let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
+    let package = pack(prepared).await?;
     let change = AppChange {
-        package: Some(pack_and_upload(prepared, &owner, app).await?.id),
         conflicts: args.merge.conflicts.clone(),
         allow_http: args.allow_http.then_some(true),
         staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)
     };
-    let pushed =
-        submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app).await?;
+    let push = AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) };
+    let pushed = submit(push, package.path(), app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
     report(&pushed, app).await
 }
@@ -303,11 +303,19 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
     plan
 }
 
-/// Submits the push. Returns the application with `next_release` set to the new release, although that may be
+/// Submits the push with its package. Returns the application with `next_release` set to the new release, although that may be
 /// live or have failed by now.
-pub async fn submit(push: AppPush, app: &App) -> Result<Application> {
-    let project = push.project.clone();
-    let pushed: Pushed = workflow::perform(scp_workflow::Request::Push(push), project, app).await?;
+pub async fn submit(push: AppPush, package: &Path, app: &App) -> Result<Application> {
+    let about = v1::PackageUpload { name: push.name.clone(), project: push.project.clone(), runtime: false };
+    // The package is uploaded last: the city deletes an unused one after an hour, and a large dump can take longer.
+    let add_package = async |request: &mut scp_workflow::Request| {
+        if let scp_workflow::Request::Push(push) = request {
+            push.change.package = Some(upload(package, &about, app).await?.id);
+        }
+        Ok(())
+    };
+    let request = scp_workflow::Request::Push(push);
+    let pushed: Pushed = workflow::perform_with(request, about.project.clone(), add_package, app).await?;
     let mut application: Application = app.client().await?.get_resource(&pushed.app, None).await?;
     application.spec.next_release = pushed.release;
     Ok(application)
@@ -346,12 +354,10 @@ pub fn temporary_file() -> Result<tempfile::NamedTempFile> {
     })
 }
 
-async fn pack_and_upload(prepared: Prepared, owner: &Owner<'_>, app: &App) -> Result<v1::Package> {
+async fn pack(prepared: Prepared) -> Result<tempfile::NamedTempFile> {
     let file = temporary_file()?;
     let packing = tokio::task::spawn_blocking(move || prepared.write(file.as_file()).map(|()| file));
-    let file = packing.await.expect("packing does not panic")?;
-    let about = v1::PackageUpload { name: owner.name.into(), project: owner.project.clone(), runtime: false };
-    upload(file.path(), &about, app).await
+    Ok(packing.await.expect("packing does not panic")?)
 }
 
 pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result<v1::Package> {

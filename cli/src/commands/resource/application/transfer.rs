@@ -289,17 +289,16 @@ impl Target {
                 "warning: {unset} is set at its source, but not here: add --env {unset}=VALUE"
             ));
         }
-        let about = v1::PackageUpload { name: name.clone(), project: owner.project.clone(), runtime: false };
-        let package = push::upload(blueprint.package.path(), &about, app).await?;
+        let package = blueprint.package.path();
+        let size_bytes = package.metadata().map_err(|error| CliError::file(package, &error))?.len();
         let mounts = mounts(&owner, blueprint.shared, before);
         let shares = mounts.iter().map(|it| it.share.clone()).chain(persistent_share.clone()).collect();
         // Estimate the unpacked size: a package compresses to about a quarter.
-        let needed = || persistent_share_mib(&blueprint.program, 4 * package.size_bytes, 0);
+        let needed = || persistent_share_mib(&blueprint.program, 4 * size_bytes, 0);
         let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|it| !it.cron.contains_key(job)));
         let change = AppChange {
-            package: Some(package.id),
             origin: blueprint.origin,
             program: Some(blueprint.program),
             runtime_version: blueprint.runtime_version,
@@ -317,9 +316,8 @@ impl Target {
             cron,
             ..AppChange::default()
         };
-        let changed =
-            push::submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app)
-                .await?;
+        let request = AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) };
+        let changed = push::submit(request, package, app).await?;
         let pushed = rollout::follow(changed, app).await?;
         push::report(&pushed, app).await
     }

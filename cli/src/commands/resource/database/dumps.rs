@@ -109,10 +109,6 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
 /// Exports a dump. The file appears only when it is complete.
 pub async fn export(args: &Export, app: &App) -> Result<()> {
     let file = &args.file;
-    if std::fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
-        return Err(CliError::usage(format!("{} is not a regular file", file.display()))
-            .remedy(format!("name a file: scpctl db export {0} {0}.dump", args.name)));
-    }
     let from = DatabaseLogin {
         database: args.database.clone(),
         user: args.user.clone(),

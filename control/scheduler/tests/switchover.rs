@@ -174,3 +174,18 @@ fn replicas_that_may_be_restored_wait_for_a_former_primary_that_is_up() {
     report(&mut town, former, halted(6));
     assert_eq!(town.state.storage.databases[&SHOP].primary, Some(former));
 }
+
+#[test]
+fn replicas_stay_confirmed_if_their_primary_continues_ahead_of_all() {
+    let (mut town, former, [first, second]) = serving();
+    town.rise_to(4);
+    report_health(&mut town, former, halted(6), unverified());
+    report_health(&mut town, former, halted(6), unverified());
+    report(&mut town, first, halted(5));
+    for (offset, confirmed) in [(5, 2), (6, 1)] {
+        let mut town = town.clone();
+        report(&mut town, second, halted(offset));
+        let status = &town.state.storage.databases[&SHOP];
+        assert_eq!((status.primary, status.confirmed().count()), (Some(former), confirmed));
+    }
+}

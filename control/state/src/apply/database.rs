@@ -391,12 +391,18 @@ impl Change<'_> {
     fn choose(&mut self, id: ResourceId) {
         let Some(node) = successor(self.state, id) else { return };
         let (term, since) = (Epoch(self.index), self.now());
+        let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
+        let needs_replica = self.state.level >= Level::FOURTH && !may_be_alone;
         self.database(id, |status| {
             let reached = status.members.get(&node).and_then(|member| member.position);
+            // If the former primary continues, its confirmed replicas together still have every acknowledged write. They stay
+            // confirmed unless one has all of its log, because otherwise none could take over.
+            let has_equal = status.members.iter().any(|(other, it)| *other != node && it.position == reached);
+            let keeps_confirmed = needs_replica && status.former == Some(node) && !has_equal;
             for (other, member) in &mut status.members {
                 // A member at the same log position has all the data too, so it is confirmed immediately.
                 let is_as_far = member.position == reached || scp_mutant::on("laggard-confirmed");
-                member.is_confirmed = *other != node && is_as_far;
+                member.is_confirmed = *other != node && (is_as_far || keeps_confirmed && member.is_confirmed);
                 member.position = None;
                 // Cancel a pending removal of the new primary, because it is needed more than any member that
                 // was to stay.

@@ -230,8 +230,14 @@ impl Catalog {
     /// archived log must lead up to them without a gap, because an engine would silently stop at a gap, or skip it.
     pub(super) fn plan_aside(&self, at: Timestamp) -> Result<Plan<'_>, Refusal> {
         let plan = self.plan_from_full(Some(at))?;
-        let start = self.aside_at(at).into_iter().filter_map(start_of_aside).min();
-        if start.is_some_and(|it| it > self.reach(plan.full)) { Err(plan.otherwise) } else { Ok(plan) }
+        let start = self.aside_at(at).into_iter().filter_map(start_of_aside).min().unwrap_or(0);
+        let reach = self.reach(plan.full);
+        if start > reach {
+            return Err(plan.otherwise);
+        }
+        // MariaDB dates a transaction by its statement's start, so checkpoints after `at` can still precede it.
+        let end = plan.complete_at.unwrap_or(reach).max(start);
+        Ok(Plan { logs: self.logs_between(number_of(plan.full), end), ..plan })
     }
 
     /// Plans a restore from the last full backup before `to` and its logs, however far they reach.
@@ -371,6 +377,13 @@ pub(super) mod tests {
                 assert_eq!(all.plan_aside(minute(20)).err(), refusal, "{file}");
             }
         }
+    }
+
+    #[test]
+    fn a_long_diverged_statement_gets_all_logs_before_it() {
+        let aside = vec![format!("{}-{:020}_{}_7_9", name("aside", minute(11), 1), 9, u64::MAX)];
+        let all = catalog(&[full(10, 5), log(12, 5, 7), checkpoint(12, 7), log(21, 7, 9), aside]);
+        assert_eq!(all.plan_aside(minute(11)).unwrap().logs, all.logs_between(5, 9));
     }
 
     #[test]

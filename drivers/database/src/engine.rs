@@ -381,6 +381,14 @@ pub(crate) trait Engine: BackupSource {
     /// restored to older data would reuse log positions at which an absent replica has different commits.
     fn end_timeline(&self) {}
     async fn promote(&self) -> io::Result<()>;
+    /// Reads the end of a stopped replica's log from its files, for a replica that accepts no queries.
+    async fn log_end(&self) -> io::Result<Position> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Promotes a running replica that accepts no queries, and waits until it does.
+    async fn promote_unopened(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Writes a checkpoint, after which other members can be rewound to this one.
     async fn checkpoint(&self) -> io::Result<()>;
     async fn ask(&self, asked: &Asked) -> io::Result<()>;

@@ -39,7 +39,7 @@ use scp_host::{
 use scp_model::{
     Fact, Timestamp,
     database::{
-        MemberHealth,
+        MemberHealth, Position,
         upgrade::{Period, UpgradeReport},
     },
     fact::{MemberFact, MemberRun},
@@ -59,7 +59,7 @@ use self::{
     watchdog::Watchdog,
 };
 use crate::{
-    backup::{Keeper, Standby, aside},
+    backup::{Keeper, Standby},
     engine::{Engine, Mode, Seen, Site, engine_of},
     engine_log,
     place::{MemberHome, Note},
@@ -108,6 +108,8 @@ struct Member {
     is_stale: bool,
     /// Whether the engine has been seen to have replayed all of its local log since it started.
     has_read_log: bool,
+    /// The end of the log of a replica that was stopped because it accepts no queries.
+    log_end: Option<Position>,
     monitor: Monitor,
     pace: Pace,
     /// Whether the engine needs a restart as a replica, usually for an updated package. See [`MemberHealth::is_outdated`].
@@ -163,6 +165,7 @@ impl Member {
             has_recalled: false,
             is_stale: false,
             has_read_log: false,
+            log_end: None,
             monitor: Monitor::default(),
             pace: Pace::new(),
             is_outdated: false,
@@ -308,7 +311,7 @@ impl Member {
     }
 
     async fn start(&mut self, engine: &dyn Engine, order: &EnsureMember, mode: Mode) -> io::Result<()> {
-        (self.may_have_strays, self.has_read_log) = (true, false);
+        (self.may_have_strays, self.has_read_log, self.log_end) = (true, false, None);
         self.is_outdated = false;
         self.pace.disturb();
         self.sync_disk().await?;
@@ -446,7 +449,13 @@ impl Member {
             self.followers(engine).begin_anew();
         }
         let polled_at = Instant::now();
-        let seen = engine.look().await;
+        let mut seen = engine.look().await;
+        if seen.as_ref().is_err_and(|error| replica::is_stuck_standby(engine, error)) {
+            self.keep(|note| note.was_primary = true)?;
+            engine.promote_unopened().await?;
+            self.followers(engine).begin_anew();
+            seen = engine.look().await;
+        }
         if seen.is_err() && self.note().restarts < order.restarts {
             // Restart the engine here, because `scpctl db restart` must also work on an engine that accepts
             // connections but never answers.
@@ -483,18 +492,5 @@ impl Member {
     /// Time since this process began to manage the member. This is the only clock that the member uses.
     fn now(&self) -> Timestamp {
         Timestamp(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
-    }
-
-    /// Uploads this member's saved diverged transactions to the backup servers, in the background and regardless of its role.
-    fn bring_aside(&mut self, order: &EnsureMember) {
-        let dir = self.place.aside();
-        if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {
-            self.bringing = Some(tokio::spawn(aside::bring(
-                self.place.vaults.clone(),
-                order.database,
-                self.disk.secrets.borrow().backups,
-                dir,
-            )));
-        }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod history;
 mod script_guard;
 mod settings;
 mod standby;
+mod unopened;
 pub(crate) mod users;
 
 use std::{
@@ -386,6 +387,14 @@ impl Engine for Postgres {
 
     async fn promote(&self) -> io::Result<()> {
         self.promote_standby().await
+    }
+
+    async fn log_end(&self) -> io::Result<Position> {
+        self.read_wal_end().await
+    }
+
+    async fn promote_unopened(&self) -> io::Result<()> {
+        self.promote_by_signal().await
     }
 
     async fn checkpoint(&self) -> io::Result<()> {

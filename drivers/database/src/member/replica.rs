@@ -12,7 +12,7 @@ use scp_model::{
     fact::MemberRun,
     op::{EnsureMember, Role},
 };
-use tokio::time::Instant;
+use tokio::{task::JoinHandle, time::Instant};
 
 use super::{Member, PAUSE};
 use crate::{
@@ -89,7 +89,7 @@ impl Outage {
     }
 }
 
-fn is_stuck_standby(engine: &dyn Engine, refusal: &io::Error) -> bool {
+pub(super) fn is_stuck_standby(engine: &dyn Engine, refusal: &io::Error) -> bool {
     engine.lacks_log() && refusal.to_string().contains("not yet accepting connections")
 }
 
@@ -100,6 +100,7 @@ impl Member {
         order: &EnsureMember,
         is_needed: bool,
     ) -> io::Result<MemberRun> {
+        self.log_end = None;
         self.place.admit("write", false)?;
         self.place.admit("follow", false)?;
         if !self.note().is_made {
@@ -265,6 +266,19 @@ impl Member {
         }
     }
 
+    /// Uploads this member's saved diverged transactions to the backup servers, in the background and regardless of its role.
+    pub(super) fn bring_aside(&mut self, order: &EnsureMember) {
+        let dir = self.place.aside();
+        if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {
+            self.bringing = Some(tokio::spawn(aside::bring(
+                self.place.vaults.clone(),
+                order.database,
+                self.disk.secrets.borrow().backups,
+                dir,
+            )));
+        }
+    }
+
     async fn copy(&mut self, engine: &dyn Engine, order: &EnsureMember, reason: &str) -> io::Result<()> {
         if self.note().is_made {
             // Check that the primary is reachable before deleting the local data, which may be the only copy left.
@@ -317,8 +331,17 @@ impl Member {
                     self.start(engine, order, Mode::Primary).await?;
                     engine.stop().await?;
                 }
+                // A replica must add nothing to its log. It stays stopped until it gets a role.
+                Err(error) if is_stuck_standby(engine, &error) => {
+                    engine.stop().await?;
+                    self.log_end = Some(engine.log_end().await?);
+                }
                 Err(error) => return Err(error),
             }
+        }
+        if let Some(position) = self.log_end {
+            let halted = MemberRun::Halted(self.position(&Seen { position, ..Seen::default() }));
+            return Ok(if self.place.lease().is_granted() { MemberRun::Starting } else { halted });
         }
         if !engine.is_running() {
             self.start(engine, order, Mode::Replica { follows: false }).await?;

@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use scp_model::database::Activity;
 
-use super::{Postgres, history::number};
+use super::{Postgres, history::number, unopened::lsn};
 use crate::engine::{ADMIN, LeftOver, Log, UPSTREAM_PORT, moment};
 
 const SEGMENT_BITS: u32 = 24;
@@ -21,9 +21,7 @@ const PLACE: &str = "s/.*lsn: //; s/,.*//";
 
 /// Returns the WAL file that contains a position such as `0/3000148`.
 pub(super) fn file_of(place: &str) -> Option<u64> {
-    let (high, low) = place.split_once('/')?;
-    let [high, low] = [high, low].map(|part| u64::from_str_radix(part, 16).ok());
-    Some((high? << 32 | low?) >> SEGMENT_BITS)
+    Some(lsn(place)? >> SEGMENT_BITS)
 }
 
 impl Postgres {

@@ -7,9 +7,7 @@ mod vault;
 mod volumes;
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -126,7 +124,8 @@ async fn of_city(file: &Path, passphrase_file: Option<&Path>, app: &App) -> Resu
     let passphrase = new_passphrase(passphrase_file, app)?;
     let order = LocalBackup { passphrase, stale: app.global.stale };
     let backup = app.local()?.backup(&order).await?;
-    write(file, &backup).map_err(|error| CliError::file(file, &error))?;
+    let fill = async |part: &Path| fs::write(part, &backup).map_err(|error| CliError::file(file, &error));
+    super::workflow::write_file(file, fill).await?;
     app.out.talk(format!(
         "The backup is written: {}, {}. Without its passphrase nobody can read it.\n\
          If all servers are lost, on a new one: scpctl init --from-backup {0}",
@@ -149,19 +148,6 @@ fn new_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
         return Err(CliError::usage("the two passphrases differ; nothing was written"));
     }
     Ok(passphrase)
-}
-
-/// Writes a file atomically, readable only by its owner.
-fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let written = || {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(contents)?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    };
-    written().inspect_err(|_| drop(fs::remove_file(&new)))
 }
 
 /// Reads a backup file, and its passphrase if it has one. Those that servers write automatically have none.

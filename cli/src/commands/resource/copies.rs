@@ -1,13 +1,6 @@
 //! Volume snapshots (to an image) and exports (to a file).
 
-use std::{
-    ffi::OsString,
-    fs, io,
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-    pin::pin,
-    time::Duration,
-};
+use std::{fs, io, os::unix::fs::FileExt, path::Path, pin::pin, time::Duration};
 
 use futures::{Stream, StreamExt};
 use indicatif::ProgressBar;
@@ -21,6 +14,7 @@ use crate::{
     app::App,
     commands::image::bar,
     commands::operation::{follow, progress},
+    commands::workflow::write_file,
     error::{CliError, Exit, Result},
     output::bytes,
     wait,
@@ -98,14 +92,11 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
         let remedy = "give another name, or move it away";
         return Err(CliError::usage(format!("{} is there already", file.display())).remedy(remedy));
     }
-    let mut half = OsString::from(file);
-    half.push(".part");
-    let half = PathBuf::from(half);
     let again = format!("repeat it: scpctl volume export {volume} {}", file.display());
-    let to = download(app, volume, &half, |path| fs::File::create(path)).await;
-    let to = to.map_err(|error| if &*error.code == "failed" { error.remedy(again) } else { error })?;
-    let done = to.sync_all().and_then(|()| fs::rename(&half, file)).and_then(|()| to.metadata());
-    let length = done.map_err(|error| CliError::file(&half, &error))?.len();
+    let fill = async |part: &Path| download(app, volume, part, |path| fs::File::create(path)).await.map(drop);
+    let written = write_file(file, fill).await;
+    written.map_err(|error| if &*error.code == "failed" { error.remedy(again) } else { error })?;
+    let length = file.metadata().map_err(|error| CliError::file(file, &error))?.len();
     app.out.talk(format!("{} has what was in volume {volume} ({}).", file.display(), bytes(length)));
     Ok(())
 }
@@ -134,9 +125,7 @@ pub(crate) async fn download(
     }
     bar.finish_and_clear();
     if at != length {
-        let what =
-            format!("volume {volume} was interrupted after {}; {} is incomplete", bytes(at), path.display());
-        return Err(CliError::failed(what));
+        return Err(CliError::failed(format!("volume {volume} was interrupted after {}", bytes(at))));
     }
     to.set_len(length).map_err(failed)?;
     Ok(to)

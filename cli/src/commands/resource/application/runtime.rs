@@ -119,7 +119,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
                 .insert(name.to_string(), AppRuntimeAdd { package, end_of_life: *end_of_life || is_old });
         }
         RuntimeCommand::Build { name, file, build } => {
-            build_root(name, build, file, app).await?;
+            build_archive(name, build, file, app).await?;
             app.out.talk(format!(
                 "Add it to a city with: scpctl app runtime add {name} --file {}",
                 file.display()
@@ -256,6 +256,17 @@ async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
             Err(CliError::failed(format!("cannot run skopeo: {error}")).remedy("as root: apt install skopeo"))
         }
     }
+}
+
+/// Builds into `file`. An existing archive is replaced only if the build succeeds.
+async fn build_archive(name: &Name, options: &BuildOptions, file: &Path, app: &App) -> Result<()> {
+    if !file.symlink_metadata().is_ok_and(|it| it.is_file()) {
+        return build_root(name, options, file, app).await;
+    }
+    let part = file.with_extension("part");
+    build_root(name, options, &part, app).await?;
+    let synced = std::fs::File::open(&part).and_then(|it| it.sync_all());
+    synced.and_then(|()| std::fs::rename(&part, file)).map_err(|error| CliError::file(file, &error))
 }
 
 async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App) -> Result<()> {

@@ -77,11 +77,19 @@ fn next_step<'a>(
     });
     let replicas: Vec<Replica> = replicas.collect();
     copies.next_step(&replicas, round, board).or_else(|| {
-        replicas.iter().find(|replica| replica.has_everything && copies.stays(replica, round))?;
-        let gives_way = |node: &NodeId| {
-            leaving_disk(*node).is_some_and(|disk| moves_within(state, id, volume, *node, disk))
+        // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
+        // it moves afterwards.
+        let is_there = |node: NodeId| state.is_there(node, &status.replicas[&node]);
+        let is_source = |it: &Replica| {
+            let remains = it.is_unwanted || copies.stays(it, round);
+            it.has_everything && remains && is_there(it.node) && !round.is_suspected(it.node)
         };
-        copies.nodes().find(gives_way).map(|node| copies.removal(node))
+        let gives_way = |it: &&Replica| {
+            (it.is_removable || !is_there(it.node))
+                && replicas.iter().any(|other| other.node != it.node && is_source(other))
+                && leaving_disk(it.node).is_some_and(|disk| moves_within(state, id, volume, it.node, disk))
+        };
+        replicas.iter().find(gives_way).map(|it| copies.removal(it.node))
     })
 }
 

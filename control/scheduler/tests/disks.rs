@@ -93,12 +93,53 @@ fn new_copies_are_on_added_disks_and_go_elsewhere_before_one_is_removed() {
 #[test]
 fn where_there_is_no_other_server_copies_move_to_another_disk_of_theirs() {
     let mut town = city(&["n1", "n2"]);
-    let add = AddDisk { node: town.node("n1"), disk: SECOND, seen: seen(100_000, None), san: None };
-    town.lead(Command::AddDisk(Box::new(add))).expect("another disk");
+    add_second_disk(&mut town, "n1");
     remove(&mut town, "n1", FIRST).expect("n2 has another copy");
     settle(&mut town);
     assert_eq!(copies(&town), [("n1".into(), Some(SECOND)), ("n2".into(), Some(FIRST))].into());
     assert_eq!(status(&town).in_sync().count(), 2);
+}
+
+fn add_second_disk(town: &mut Town, name: &str) {
+    let add = AddDisk { node: town.node(name), disk: SECOND, seen: seen(100_000, None), san: None };
+    town.lead(Command::AddDisk(Box::new(add))).expect("another disk");
+}
+
+#[test]
+fn a_replica_stays_on_its_removed_disk_while_the_other_one_is_unreachable_or_damaged() {
+    let faults: [fn(&mut Town); 3] = [
+        |town| town.kill("n2"),
+        |town| town.report("n2", vec![Report::Disks([(FIRST, seen(200_000, Some("it is missing")))].into())]),
+        |town| {
+            let n2 = town.node("n2");
+            let replicas = &mut town.state.storage.volumes.get_mut(&DATA).unwrap().replicas;
+            replicas.get_mut(&n2).unwrap().storage.damaged_blocks = 1;
+        },
+    ];
+    for fault in faults {
+        let mut town = city(&["n1", "n2"]);
+        add_second_disk(&mut town, "n1");
+        fault(&mut town);
+        remove(&mut town, "n1", FIRST).expect("n2 has another copy");
+        for _ in 0..10 {
+            round(&mut town);
+            assert_eq!(copies(&town).get("n1"), Some(&Some(FIRST)));
+        }
+    }
+}
+
+#[test]
+fn replicas_move_in_turn_if_both_disks_are_removed() {
+    let mut town = city(&["n1", "n2"]);
+    for name in ["n1", "n2"] {
+        add_second_disk(&mut town, name);
+        remove(&mut town, name, FIRST).expect("there is another copy");
+    }
+    for _ in 0..50 {
+        round(&mut town);
+        assert!(status(&town).in_sync().count() >= 1, "{:?}", status(&town));
+    }
+    assert_eq!(copies(&town), [("n1".into(), Some(SECOND)), ("n2".into(), Some(SECOND))].into());
 }
 
 #[test]

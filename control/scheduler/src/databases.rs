@@ -8,10 +8,10 @@
 //!   An outdated primary hands over when its replicas have restarted with the new package.
 //!   It begins only when replicas follow: open transactions need them to commit, and the successor needs the end of the log.
 //! - A member leaves a disk that is being removed, or has been missing or failing for [`REBUILD_MS`]. If no other node fits, it
-//!   is recreated on another disk of its node, provided that commits do not need it meanwhile.
+//!   is recreated on another disk of its node, provided that commits do not need it meanwhile, or that its disk has failed.
 
 use scp_model::{
-    Command, Kind, NodeId, ResourceId, ResourceKey, Unit,
+    Command, Kind, Level, NodeId, ResourceId, ResourceKey, Unit,
     command::{DatabaseStep, ReplacePrimary, SetDormant, StepDatabase},
     database::{Database, DatabaseStatus, Durability, Member, MemberPhase},
     disk::Disk,
@@ -274,7 +274,18 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
     }
     let is_faulty = |node| disk_of(state, status, node).is_some_and(|disk| disk.faulty_since.is_some());
     let works = |other: NodeId| !is_faulty(other) && state.nodes.get(&other).is_some_and(Node::is_up);
+    let has_room = |node: &Node| {
+        feasibility::refusal(node).is_none()
+            && state.rooms_on(node).is_some_and(|mut rooms| rooms.take(database.resources.disk_mib).is_ok())
+    };
+    let has_room = state.nodes.get(&node).is_some_and(has_room);
+    // A member on a failed disk acknowledges nothing, so commits wait until it is replaced.
+    let is_replaceable = state.level >= Level::FOURTH
+        && is_faulty(node)
+        && has_room
+        && status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Serving));
     let is_needed = status.members[&node].is_confirmed
+        && !is_replaceable
         && !database.may_be_alone()
         && !status.confirmed().any(|other| other != node && works(other));
     if is_needed || !status.primary.is_some_and(works) || status.members.values().any(|it| it.is_leaving) {
@@ -285,9 +296,5 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
             .members
             .iter()
             .all(|(at, it)| works(*at) && (it.is_confirmed || status.primary == Some(*at)));
-    let has_room = |node: &Node| {
-        feasibility::refusal(node).is_none()
-            && state.rooms_on(node).is_some_and(|mut rooms| rooms.take(database.resources.disk_mib).is_ok())
-    };
-    is_faulty(node) || is_complete && state.nodes.get(&node).is_some_and(has_room)
+    is_faulty(node) || is_complete && has_room
 }

@@ -215,6 +215,24 @@ fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
 }
 
 #[test]
+fn the_only_replica_of_a_database_is_replaced_after_its_disk_has_failed() {
+    let (mut town, disk) = (Town::with_postgres(&["n1", "n2"]), DiskId::from_u128(1));
+    town.rise_to(4);
+    let seen = DiskSeen { name: "ata-1".into(), size_mib: 20_000, fault: None };
+    for node in [town.node("n1"), town.node("n2")] {
+        town.lead(Command::AddDisk(Box::new(AddDisk { node, disk, seen: seen.clone(), san: None }))).unwrap();
+    }
+    let key = create(&mut town, 1, Spec::Database(town::postgres(2, 256)));
+    let replica = town.state.storage.databases[&key.id].confirmed().next().expect("it is in sync");
+    let failed = DiskSeen { fault: Some("it is missing".into()), ..seen };
+    town.report_from(replica, vec![Report::Disks([(disk, failed)].into())]);
+    town.lead(Command::RemoveDisk(RemoveDisk { node: replica, disk })).expect("the primary has the data");
+    settle(&mut town);
+    let member = &town.state.storage.databases[&key.id].members[&replica];
+    assert_eq!((member.disk, member.is_confirmed), (None, true));
+}
+
+#[test]
 fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
     let mut town = Town::of(&["n1"], 4);
     let left = |town: &mut Town, hours: u64| {

@@ -235,10 +235,16 @@ impl Change<'_> {
         else {
             return;
         };
-        let is_needed = |member: &Member| member.is_confirmed && !may_be_alone;
+        // A member on a failed disk acknowledges nothing, and would block its own replacement.
+        let has_failed = |node: NodeId, member: &Member| {
+            let disk = member.disk.and_then(|disk| self.state.storage.disks.get(&(node, disk)));
+            self.state.level >= Level::FOURTH && disk.is_some_and(|it| it.faulty_since.is_some())
+        };
+        let is_needed =
+            |node, member: &Member| member.is_confirmed && !may_be_alone && !has_failed(node, member);
         let has_others = status.members.values().any(|member| member.is_confirmed && !member.is_leaving);
-        let left = status.members.iter().filter(|(_, member)| {
-            member.is_leaving && !(is_needed(member) || member.is_confirmed && has_others)
+        let left = status.members.iter().filter(|(node, member)| {
+            member.is_leaving && !(is_needed(**node, member) || member.is_confirmed && has_others)
         });
         let left: Vec<NodeId> = left.map(|(node, _)| *node).collect();
         left.into_iter().for_each(|node| self.take_member_off(id, node));

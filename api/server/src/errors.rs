@@ -5,13 +5,22 @@ use scp_state::Hold;
 
 /// Explains to the user how to resolve what blocks a node's removal.
 pub fn release_node(name: &str, hold: Hold) -> String {
+    // A drain succeeds although replicas stay for lack of another server.
+    let otherwise = format!(
+        "If no other server can take them, add one, or switch this one off and continue with fewer replicas: \
+         scpctl node remove {name} --force"
+    );
     match hold {
         Hold::Vms(_) => format!("Move its VMs away first: scpctl node drain {name} --wait. Then repeat it."),
         Hold::Replicas(_) => {
-            format!("Move its volumes away first: scpctl node drain {name} --wait. Then repeat it.")
+            format!(
+                "Move its volumes away first: scpctl node drain {name} --wait. Then repeat it. {otherwise}"
+            )
         }
         Hold::Members(_) => {
-            format!("Move its databases away first: scpctl node drain {name} --wait. Then repeat it.")
+            format!(
+                "Move its databases away first: scpctl node drain {name} --wait. Then repeat it. {otherwise}"
+            )
         }
         Hold::Instances(_) => {
             format!("Move its applications away first: scpctl node drain {name} --wait. Then repeat it.")
@@ -37,6 +46,7 @@ mod tests {
         for (hold, command) in [
             (Hold::Vms(2), "scpctl node drain n2 --wait".to_owned()),
             (Hold::Replicas(2), "scpctl node drain n2 --wait".to_owned()),
+            (Hold::Replicas(2), "scpctl node remove n2 --force".to_owned()),
             (Hold::Evictions(1), "scpctl node remove n2 --force".to_owned()),
             (Hold::OnlyCopy(image), format!("scpctl image delete {image}")),
         ] {

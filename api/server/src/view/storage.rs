@@ -88,7 +88,13 @@ pub(crate) fn added(
 fn member_waits_for(state: &State, id: ResourceId, names: Names) -> String {
     let known = state.resources.get(&ResourceKey { kind: Kind::Database, id });
     let name = known.map_or_else(|| id.to_string(), |database| names.of(&database.name, id));
-    format!("database {name}: its member is removed as soon as commits do not need it")
+    let waits = format!("database {name}: its member is removed as soon as commits do not need it");
+    match state.nodes.len() {
+        2 => format!(
+            "{waits}. With two servers, reduce the database to one member meanwhile: scpctl db resize {id} --members 1"
+        ),
+        _ => waits,
+    }
 }
 
 /// The node that serves an exported volume now.
@@ -103,6 +109,12 @@ fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus,
     let known = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let name = known.map_or_else(|| id.to_string(), |volume| names.of(&volume.name, id));
     let others = || status.replicas.iter().filter(|(other, _)| **other != node);
+    if let Some((other, _)) = others().find(|(other, replica)| !state.is_there(**other, replica)) {
+        return format!(
+            "volume {name}: its replica on {} cannot be reached",
+            node_reference(state, *other).name
+        );
+    }
     let behind = others().find(|(_, replica)| !replica.is_in_sync);
     match behind {
         Some((other, _)) => {

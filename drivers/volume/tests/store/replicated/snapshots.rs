@@ -207,7 +207,7 @@ async fn a_backup_after_a_power_cut_waits_until_damage_is_replaced() {
 
 #[tokio::test]
 async fn an_unverified_replica_without_a_head_can_be_read_but_takes_no_snapshot() {
-    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    let mirror = Mirror::new(ReplicaFormat::Plain).await;
     mirror.write_and_cut_power().await;
     mirror.flip(0, 100);
     mirror.order_replica(0, StorageOrder::default()).await;

@@ -116,14 +116,14 @@ fn a_replica_stays_on_its_removed_disk_while_the_other_one_is_unreachable_or_dam
             replicas.get_mut(&n2).unwrap().storage.damaged_blocks = 1;
         },
     ];
-    for fault in faults {
+    for (number, fault) in faults.into_iter().enumerate() {
         let mut town = city(&["n1", "n2"]);
         add_second_disk(&mut town, "n1");
         fault(&mut town);
         remove(&mut town, "n1", FIRST).expect("n2 has another copy");
         for _ in 0..10 {
             round(&mut town);
-            assert_eq!(copies(&town).get("n1"), Some(&Some(FIRST)));
+            assert_eq!(copies(&town).get("n1"), Some(&Some(FIRST)), "fault {number}: {:?}", status(&town));
         }
     }
 }

@@ -9,9 +9,7 @@ use std::{
 use axum::http::Method;
 use scp_api::cluster::upgrade::{Phase, Status, Step};
 use scp_model::{
-    Epoch, Level, NodeId, ResourceId,
-    node::Compute,
-    volume::{Contents, Replica, VolumeStatus},
+    Actor, Command, Level, NodeId, ResourceId, command::AssignReplica, node::Compute, volume::Contents,
 };
 use scp_state::level::ROLLBACK_MS_MAX;
 use serde_json::{Value, json};
@@ -49,11 +47,16 @@ impl TestCluster {
 async fn installing() -> (FakeCity, NodeId, String) {
     let city = FakeCity::risen().await;
     let second = city.add_node("second");
+    let path = start_slowly(&city, second).await;
+    (city, second, path)
+}
+
+async fn start_slowly(city: &FakeCity, second: NodeId) -> String {
     let slow = Status { message: "slow".into(), ..status(Phase::Prepared) };
     city.cluster.packages().extend([(city.cluster.node, status(Phase::Prepared)), (second, slow)]);
-    let path = start(&city).await;
+    let path = start(city).await;
     assert!(city.cluster.snapshot().nodes[&second].draining);
-    (city, second, path)
+    path
 }
 
 async fn start(city: &FakeCity) -> String {
@@ -84,19 +87,29 @@ async fn assert_repetition_is_refused(city: &FakeCity) {
     assert!(repeated["error"]["detail"].to_string().contains("that stopped at second"), "{repeated}");
 }
 
+/// Creates a volume with a replica on each node.
 async fn create_volume(city: &FakeCity) -> ResourceId {
-    crate::redundancy::create(city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await
+    let volume =
+        crate::redundancy::create(city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
+    for node in city.cluster.snapshot().nodes.keys() {
+        let basis = city.cluster.snapshot().storage.volumes[&volume].revision;
+        let assign = Command::AssignReplica(AssignReplica { volume, node: *node, wanted: true, basis });
+        city.cluster
+            .apply_as(Actor::Leader(city.cluster.node), assign)
+            .result
+            .expect("the node has the capacity");
+    }
+    volume
 }
 
-/// Gives the volume a replica on each node, which is in sync unless its node is `stale`.
+/// Marks all replicas of the volume as in sync, except the one on `stale`.
 fn replicate(city: &FakeCity, volume: ResourceId, stale: Option<NodeId>) {
     let mut state = city.cluster.snapshot();
-    let (epoch, since, storage) = (Epoch(1), state.time, Default::default());
-    let good = Replica { epoch, since, storage, is_in_sync: true, disk: None, defect: None, accepted: None };
-    let replicas =
-        state.nodes.keys().map(|id| (*id, Replica { is_in_sync: stale != Some(*id), ..good })).collect();
-    let status = VolumeStatus { replicas, contents: Contents::Equal, ..VolumeStatus::default() };
-    state.storage.volumes.insert(volume, status);
+    let status = state.storage.volumes.get_mut(&volume).expect("it was created");
+    status.contents = Contents::Equal;
+    for (node, replica) in &mut status.replicas {
+        replica.is_in_sync = stale != Some(*node);
+    }
     city.cluster.reset(state);
 }
 
@@ -171,8 +184,9 @@ async fn a_fault_that_appears_during_a_drain_also_stops_the_repeated_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_upgrade_waits_for_the_replicas_of_the_server_that_failed() {
-    let (city, second, path) = installing().await;
-    let volume = create_volume(&city).await;
+    let city = FakeCity::risen().await;
+    let (second, volume) = (city.add_node("second"), create_volume(&city).await);
+    let path = start_slowly(&city, second).await;
     replicate(&city, volume, Some(second));
     let (ended, _) = finish(&city, second, &path, status(Phase::RolledBack)).await;
     assert_eq!(ended["phase"], "failed", "{ended}");

@@ -108,22 +108,23 @@ fn add_second_disk(town: &mut Town, name: &str) {
 #[test]
 fn a_replica_stays_on_its_removed_disk_while_the_other_one_is_unreachable_or_damaged() {
     let faults: [fn(&mut Town); 3] = [
-        |town| town.kill("n2"),
-        |town| town.report("n2", vec![Report::Disks([(FIRST, seen(200_000, Some("it is missing")))].into())]),
+        |town| town.kill("n1"),
+        |town| town.report("n1", vec![Report::Disks([(FIRST, seen(200_000, Some("it is missing")))].into())]),
         |town| {
-            let n2 = town.node("n2");
+            let n1 = town.node("n1");
             let replicas = &mut town.state.storage.volumes.get_mut(&DATA).unwrap().replicas;
-            replicas.get_mut(&n2).unwrap().storage.damaged_blocks = 1;
+            replicas.get_mut(&n1).unwrap().storage.damaged_blocks = 1;
         },
     ];
     for (number, fault) in faults.into_iter().enumerate() {
         let mut town = city(&["n1", "n2"]);
-        add_second_disk(&mut town, "n1");
+        assert_eq!(town.leader(), town.node("n2"), "a killed leader would mark itself up");
+        add_second_disk(&mut town, "n2");
         fault(&mut town);
-        remove(&mut town, "n1", FIRST).expect("n2 has another copy");
+        remove(&mut town, "n2", FIRST).expect("n1 has another copy");
         for _ in 0..10 {
             round(&mut town);
-            assert_eq!(copies(&town).get("n1"), Some(&Some(FIRST)), "fault {number}: {:?}", status(&town));
+            assert_eq!(copies(&town).get("n2"), Some(&Some(FIRST)), "fault {number}");
         }
     }
 }

@@ -335,6 +335,7 @@ impl Member {
                 Err(error) if is_stuck_standby(engine, &error) => {
                     engine.stop().await?;
                     self.log_end = Some(engine.log_end().await?);
+                    tracing::warn!(database = %order.database, "a replica accepts no queries; its position was read from its log");
                 }
                 Err(error) => return Err(error),
             }

@@ -393,7 +393,10 @@ fn holdings_are_whole(state: &State) -> Verdict {
 
 fn evictions_are_sound(state: &State) -> Verdict {
     state.evictions.values().try_for_each(|eviction| {
-        let past = eviction.epoch.0 < state.index;
+        // An undo can grant a head by deleting a VM, and end it by deleting the volume. No other head may then share its epoch.
+        let has_no_head = |id| state.storage.volumes.get(&id).is_none_or(|it| it.head.is_none());
+        let is_transient = matches!(eviction.unit, Unit::Head(id) if has_no_head(id));
+        let past = eviction.epoch.0 < state.index || eviction.epoch.0 == state.index && is_transient;
         ensure(past, || format!("eviction of {} has an epoch of the future", eviction.unit))
     })
 }

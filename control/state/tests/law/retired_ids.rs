@@ -68,6 +68,23 @@ fn a_load_balancer_does_not_get_the_id_and_so_the_logs_of_an_application() {
 }
 
 #[test]
+fn the_state_can_be_loaded_after_an_undo_has_granted_and_ended_a_head() {
+    let mut world = at_level_4();
+    ok(
+        &mut world,
+        "operation import1 start
+        create volume scans size=2048 replicas=1 step-of=import1
+        copy scans a
+        create-vm guest step-of=import1
+        change volume scans size=2048 replicas=1 vm=guest
+        report a blocks scans unsettled=yes
+        operation import1 fail",
+    );
+    assert!(world.state.evictions.values().any(|it| it.epoch.0 == world.state.index));
+    assert_eq!(scp_state::invariants::check(&world.state), Ok(()));
+}
+
+#[test]
 fn a_failed_import_starts_no_vm_and_leaves_its_ids_to_the_next_import() {
     let mut world = at_level_4();
     ok(&mut world, "operation import1 start\n create-vm guest step-of=import1");

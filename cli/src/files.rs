@@ -1,10 +1,13 @@
-//! Reads files named on the command line. `-` means standard input wherever a file is read.
+//! Reads and writes files named on the command line. `-` means standard input wherever a file is read.
 
 use std::{
     ffi::OsString,
-    fs::File,
-    io::{self, IsTerminal, Read},
-    os::unix::ffi::OsStringExt,
+    fs::{self, File, Permissions},
+    io::{self, IsTerminal, Read, Write},
+    os::unix::{
+        ffi::OsStringExt,
+        fs::{MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
 };
 
@@ -101,9 +104,56 @@ pub fn whole(path: &Path) -> Result<(PathBuf, Option<NamedTempFile>)> {
     Ok((kept.path().to_owned(), Some(kept)))
 }
 
+/// Whether a rename to `path` delivers the data. It would replace a device, or the link `/dev/stdout`, instead of writing to it.
+pub fn is_replaceable(path: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let is_stream = |fd: u8| identity(Path::new(&format!("/dev/fd/{fd}"))) == identity(path);
+    match path.metadata() {
+        _ if is_stdin(path) => false,
+        Ok(existing) => existing.is_file() && !(path.is_symlink() && (0..=2).any(is_stream)),
+        Err(_) => true,
+    }
+}
+
+pub fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Writes a report durably. An earlier file keeps its content if that fails, and its permissions otherwise.
+pub fn write_report(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
+    let replace = || {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut builder = tempfile::Builder::new();
+        let mut new = builder.permissions(Permissions::from_mode(0o666)).tempfile_in(folder_of(&path))?;
+        if let Ok(earlier) = path.metadata() {
+            new.as_file().set_permissions(earlier.permissions())?;
+        }
+        new.as_file_mut().write_all(content.as_ref())?;
+        new.as_file().sync_all()?;
+        new.persist(&path)?;
+        File::open(folder_of(&path))?.sync_all()
+    };
+    let written = if is_replaceable(path) { replace() } else { fs::write(path, &content) };
+    written.map_err(|error| CliError::file(path, &error))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_report_replaces_the_earlier_file_without_writing_into_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let [report, earlier, link] = ["report", "earlier", "link"].map(|name| dir.path().join(name));
+        write_report(&report, "first").unwrap();
+        fs::set_permissions(&report, Permissions::from_mode(0o640)).unwrap();
+        fs::hard_link(&report, &earlier).unwrap();
+        std::os::unix::fs::symlink(&report, &link).unwrap();
+        write_report(&link, "second").unwrap();
+        assert_eq!([&report, &earlier].map(|it| fs::read_to_string(it).unwrap()), ["second", "first"]);
+        assert_eq!(report.metadata().unwrap().mode() & 0o777, 0o640);
+        assert!(write_report(Path::new("/dev/full"), "third").is_err());
+    }
 
     #[test]
     fn a_text_in_another_encoding_says_how_it_is_converted() {

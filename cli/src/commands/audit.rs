@@ -187,7 +187,7 @@ pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
 async fn export(args: &Export, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let signed = client.list_audit_signed(&args.wanted.query(app)).await?;
-    tokio::fs::write(&args.file, &signed.text).await.map_err(|error| CliError::file(&args.file, &error))?;
+    files::write_report(&args.file, &signed.text)?;
     if let Some(Said::Audit(found)) = signed::unverified(&signed.text) {
         describe(app, &found);
     }

@@ -94,9 +94,8 @@ async fn certify(app: &App, project: &str, path: &Path) -> Result<()> {
         return Err(CliError::failed("the city's answer is not a certificate of erasure"));
     };
     print(app, &erasure)?;
-    tokio::fs::write(path, &text).await.map_err(|error| {
-        CliError::file(path, &error)
-            .remedy(format!("Write it elsewhere: scpctl project erasure {project} --signed FILE"))
+    files::write_report(path, &text).map_err(|error| {
+        error.remedy(format!("Write it elsewhere: scpctl project erasure {project} --signed FILE"))
     })?;
     let file = files::shown(path);
     app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));

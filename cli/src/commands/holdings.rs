@@ -90,7 +90,7 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
     }
     if let Some(path) = &args.signed {
         let signed = client.get_where_signed(&query).await?;
-        tokio::fs::write(path, &signed.text).await.map_err(|error| CliError::file(path, &error))?;
+        files::write_report(path, &signed.text)?;
         let file = files::shown(path);
         app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
         return Ok(());

@@ -60,7 +60,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 }
             };
             let record = app.client().await?.get_processing(app.global.project.as_deref()).await?;
-            tokio::fs::write(file, write(&record)).await.map_err(|error| CliError::file(file, &error))?;
+            files::write_report(file, write(&record))?;
             app.out.talk(format!("{} is written.", files::shown(file)));
             if record.controller.is_none() {
                 app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");

@@ -3,7 +3,6 @@
 use std::{
     fs::File,
     io::{Read, Write},
-    os::unix::fs::MetadataExt,
     path::Path,
 };
 
@@ -132,20 +131,9 @@ fn needs_postgres_17(path: &Path) -> bool {
     is_read && header.starts_with(b"PGDMP") && header[5..] >= [1, 15][..]
 }
 
-/// Whether a rename to `path` delivers the data. It would replace a device, or the link `/dev/stdout`, instead of writing to it.
-fn is_replaceable(path: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    let is_stream = |fd: u8| identity(Path::new(&format!("/dev/fd/{fd}"))) == identity(path);
-    match path.metadata() {
-        _ if files::is_stdin(path) => false,
-        Ok(existing) => existing.is_file() && !(path.is_symlink() && (0..=2).any(is_stream)),
-        Err(_) => true,
-    }
-}
-
 /// Lets `fill` write a private temporary file, which replaces `path` only if that succeeds.
 pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
-    if !is_replaceable(path) {
+    if !files::is_replaceable(path) {
         return Err(CliError::usage(format!("{} is not a regular file", path.display()))
             .because(
                 "an export appears only when it is complete, so it cannot go to standard output or a device",
@@ -153,7 +141,7 @@ pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>
             .remedy("name a new file, such as export.dump"));
     }
     let failed = |error: std::io::Error| CliError::file(path, &error);
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = files::folder_of(path);
     let part =
         tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
     let filled = tokio::select! {

@@ -6,7 +6,10 @@
 use scp_client::v1;
 use scp_model::app::{HealthKind, Program, Runtime};
 
-use crate::{Prepared, RuntimeChoice, Settings, SharedDirectory, detect::python::GUNICORN_THREADS};
+use super::can_write;
+use crate::{
+    Prepared, RuntimeChoice, Settings, SharedDirectory, detect::python::GUNICORN_THREADS, path::is_within,
+};
 
 /// The settings kept from earlier pushes. They rank below the stated ones, and above the detected ones.
 pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
@@ -65,6 +68,18 @@ fn is_like(command: &str, detected: &str) -> bool {
     let [command, detected] = [command, detected].map(|it| it.replace(GUNICORN_THREADS, ""));
     let (own, detected) = (command.split(' '), detected.split(' '));
     own.clone().count() == detected.clone().count() && own.zip(detected).filter(|(a, b)| a != b).count() <= 1
+}
+
+/// Whether the web server would newly serve a directory in which the application has kept files, or serve its PHP files as text.
+pub fn publishes_written_files(before: &v1::AppProgram, now: &v1::AppProgram) -> bool {
+    let serves_files = |it: &v1::AppProgram| {
+        it.command.is_none()
+            && [Runtime::Php, Runtime::Static].iter().any(|runtime| runtime.word() == it.runtime)
+    };
+    let serves_the_same = serves_files(before)
+        && before.document_root == now.document_root
+        && (before.runtime == now.runtime || !can_write(before));
+    serves_files(now) && !serves_the_same && is_within(&before.document_root, &now.document_root)
 }
 
 /// A line for each main setting that a push changes.

@@ -84,7 +84,16 @@ impl Plan {
         changes.extend(record.summary());
         let recorded = record.kept.into_iter().chain(prepared.origins.clone()).collect();
         let (mut settings, mode) = (found.settings_under(&stated), Mode::of(prepared, &program, before));
-        if mode == Mode::Persistent {
+        if let Some(before) = before.filter(|_| mode == Mode::Persistent) {
+            if earlier::publishes_written_files(&before.program, &program)
+                && !prepared.origins.contains_key("document_root")
+            {
+                return Err(Error::settings(
+                    "this package would publish the files that the application has written, because its runtime or \
+                     document root differs. Push under another --name. Or check the files with scpctl app diff, and \
+                     state document_root in scp.toml",
+                ));
+            }
             settings.shared = stated.shared;
         }
         let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());

@@ -26,6 +26,7 @@ pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
 }
 
 /// Runs the scripts separated by ` => `, pushing `p` after each. The files `flags`, `reset` and `named.toml` hold its flags.
+/// The file `persistent` makes the application persistent.
 fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None, String::new());
     for script in scripts.split(" => ") {
@@ -43,7 +44,8 @@ fn last_push(scripts: &str) -> String {
         match prepare(&request).and_then(|prepared| Plan::new(&prepared, app.as_ref())) {
             Ok(plan) => {
                 shown = format!("{}{:?}", plan.settings.to_toml(), plan.changes).replace('"', "");
-                app = Some(pushed(plan, app.as_ref()));
+                let persistent_share = scratch.path("persistent").exists().then(|| "files".into());
+                app = Some(v1::App { persistent_share, ..pushed(plan, app.as_ref()) });
             }
             Err(error) => return format!("error: {error}"),
         }
@@ -105,4 +107,22 @@ fn a_later_push_does_not_drop_an_overlay_silently() {
         ("put reset overlay => :", "!error"),
     ];
     check(&rows, |later| last_push(&format!("site p; put own x; {overlay} => {later}")));
+}
+
+#[test]
+fn a_later_push_does_not_publish_written_files() {
+    let rows = [
+        ("put p/index.php x => rm -r p; put p/index.html x", "error & would publish"),
+        ("put p/public/index.php x => rm -r p; put p/index.php x", "error & would publish"),
+        (
+            "put p/Procfile 'web: node a.js'; put p/a.js x => rm -r p; put p/index.php x",
+            "error & would publish",
+        ),
+        (
+            "put p/index.php x => rm -r p; put p/index.html x; put p/scp.toml 'document_root = \".\"'",
+            "!error",
+        ),
+        ("put p/index.php x => rm -r p; put p/public/index.php x => :", "!error"),
+    ];
+    check(&rows, |scripts| last_push(&format!("put persistent x; {scripts}")));
 }

@@ -3,6 +3,7 @@
 //! ```text
 //!  SHARE/persistent/roots/ID/upper   what was written to the image with this id, outside its volumes
 //!                         ID/work
+//!                         ID/volumes the image's volumes, one in a line
 //!                         current    the id of the image whose web instance started last
 //! ```
 //! Another image starts with an empty upper directory, because old files would hide its new ones. Earlier ones stay.
@@ -39,6 +40,7 @@ use crate::{
 pub(crate) const ROOTS: &str = "roots";
 pub(crate) const UPPER: &str = "upper";
 pub(crate) const CURRENT: &str = "current";
+pub(crate) const VOLUMES: &str = "volumes";
 /// Directory in which a task finds what the application wrote to the root directories of its earlier images, by image id.
 pub(crate) const EARLIER_DIR: &str = "/.earlier-images";
 /// The files that the platform writes at each start.
@@ -72,7 +74,7 @@ pub(crate) fn upper(name: &str) -> String {
 
 /// Mounts the instance's root. Returns a locked file, which keeps other instances from mounting their roots
 /// until it is closed.
-pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
+pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&ImageConfig>) -> io::Result<File> {
     let paths = spec.paths();
     let share = Tree::without_links(&paths.local_share(), Some(spec.owner()))?;
     let lock = share.make_dirs(format!("{DIRECTORY}/{ROOTS}"))?;
@@ -86,11 +88,15 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
         let [upper, work] = layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
     }
-    if spec.order.work == Work::Web
-        && spec.member().is_none()
-        && !roots.read(CURRENT).is_ok_and(|it| it == name)
-    {
-        roots.write(CURRENT, name, 0o644)?;
+    if spec.order.work == Work::Web && spec.member().is_none() {
+        let volumes = config.into_iter().flat_map(ImageConfig::volumes);
+        let volumes: String = volumes.map(|path| format!("{}\n", path.display())).collect();
+        for (file, content) in [(format!("{name}/{VOLUMES}"), volumes.as_str()), (CURRENT.into(), name)] {
+            // A full share must not prevent a restart.
+            if roots.read(&file).unwrap_or_default() != content {
+                roots.write(file, content, 0o644)?;
+            }
+        }
     }
     mount_bind(&kept, paths.root())?;
     fs::create_dir(&own)?;

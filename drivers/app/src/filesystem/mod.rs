@@ -114,7 +114,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let (root_dir, is_image) = (paths.root(), content != Content::Package);
     fs::create_dir(&root_dir)?;
     let kept = kept_root::name(order, image.as_ref()).filter(|_| order.work != Work::Stage);
-    let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"))).transpose();
+    let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"), image.as_ref())).transpose();
     let lock = lock.context("cannot mount the image's files from the share")?;
     if is_image && lock.is_none() {
         overlay(&paths, &code.join("tree"), &root_dir, content.owner(spec.first_id))?;

@@ -168,9 +168,21 @@ fn open(tree: &Tree, path: &Path) -> io::Result<File> {
     tree.file(path).or_else(|_| tree.dir(path))
 }
 
+/// Removes an empty directory where a file is to be mounted, or the reverse. The root directory outlives a release, whose
+/// mount may have had the other type. If the removal fails, so does the mount.
+fn remove_other_mount_point(root: &Tree, target: &Path, is_file: bool) {
+    let Ok((_dir, entry)) = root.entry(target) else { return };
+    let _ = match fs::symlink_metadata(&entry) {
+        Ok(found) if is_file && found.is_dir() => fs::remove_dir(entry),
+        Ok(found) if !is_file && found.is_file() && found.len() == 0 => fs::remove_file(entry),
+        _ => Ok(()),
+    };
+}
+
 /// Mounts `source` at `target`, or else a tmpfs, which counts as the service's memory. Returns the new mount.
 fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::Result<File> {
     let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|it| it.is_file());
+    remove_other_mount_point(root, target, is_file);
     if is_file && !root.has(target) {
         let (_dir, entry) = root.entry(target)?;
         match File::create_new(entry) {

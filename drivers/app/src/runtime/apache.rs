@@ -53,6 +53,10 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
             .map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")),
     );
     text += &directories(site, &documents)?;
+    if order.program.runtime == Runtime::Static && order.persistence.is_some() {
+        // An earlier PHP release may have left files with passwords, such as `wp-config.php`.
+        text += "<LocationMatch \"(?i)\\.(php|phtml)(/|$)\">\n  Require all denied\n</LocationMatch>\n";
+    }
     if let Some(identity) = site.tls {
         let path = format!("{PLATFORM_DIR}/tls.pem");
         files.own.write(&path, &identity.pem, 0o400)?;

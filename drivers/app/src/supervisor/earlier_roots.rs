@@ -18,16 +18,16 @@ use super::{Instance, persistent, unshared::documents};
 use crate::{
     filesystem::{
         Filesystem,
-        kept_root::{self, CURRENT, EARLIER_DIR, ROOTS},
+        kept_root::{self, CURRENT, EARLIER_DIR, ROOTS, VOLUMES},
     },
-    job::merge::Operation,
+    job::merge::{Operation, PATHS},
     tree::{Tree, through},
 };
 
 const PATHS_NAMED_MAX: usize = 8;
 
 /// Reports the files that were written to the current image's root directory, and that the new release will
-/// not see. Rejects the release if they include documents, such as uploads.
+/// not see. Rejects the release if they include documents, such as uploads, or a volume.
 pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
     let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
@@ -37,10 +37,22 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let kept: Vec<PathBuf> =
         named.map(|path| Path::new(&files.code_dir).join(path)).chain(image.volumes()).collect();
     let (dir, next) = (instance.spec.share_dir(persistence.share)?, kept_root::name(order, Some(image)));
-    let Some(Hidden { id, kept, document }) = spawn_blocking(move || find(&dir, next, kept)).await?? else {
+    let Some(Hidden { id, kept, document, volume }) =
+        spawn_blocking(move || find(&dir, next, kept)).await??
+    else {
         return Ok(());
     };
     let name = &order.name;
+    if let Some(volume) = volume {
+        let loss = format!("without the files in {volume}, which is no volume of the new image");
+        let keep = format!("scpctl app mount {name} {volume} --wait");
+        if order.merge == Some(Conflicts::Refuse) {
+            return Err(io::Error::other(format!(
+                "this release would start {loss}. Keep them first: {keep}. To start without them, add --conflicts package"
+            )));
+        }
+        instance.log.note(&format!("warning: this release starts {loss}. To get them back: {keep}"));
+    }
     if let Some(document) = document.filter(|_| order.merge == Some(Conflicts::Refuse)) {
         let dir = document.parent().filter(|dir| dir.parent().is_some()).unwrap_or(Path::new("/DIRECTORY"));
         return Err(io::Error::other(format!(
@@ -99,6 +111,8 @@ struct Hidden {
     /// The directories that are stored separately on the share, so that their files stay visible.
     kept: Vec<PathBuf>,
     document: Option<PathBuf>,
+    /// A volume with files that the next release does not mount.
+    volume: Option<String>,
 }
 
 fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Result<Option<Hidden>> {
@@ -109,12 +123,17 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
     else {
         return Ok(None);
     };
+    let on_share = |path: &Path| format!("{DIRECTORY}/{PATHS}{}", path.display());
+    let volumes = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{id}/{VOLUMES}")))?.unwrap_or_default();
+    let is_dropped =
+        |path: &Path| !kept.iter().any(|dir| path.starts_with(dir)) && !tree.list(on_share(path)).is_empty();
+    let volume = volumes.lines().find(|path| is_dropped(Path::new(path))).map(str::to_owned);
     // Count only directories that already exist on the share. A new one would be filled from the next image,
     // without the files written so far.
-    kept.retain(|path| tree.has(directory_of(&path.to_string_lossy())));
+    kept.retain(|path| tree.has(on_share(path)) || tree.has(directory_of(&path.to_string_lossy())));
     let is_kept = |path: &Path| kept.iter().any(|dir| Path::new("/").join(path).starts_with(dir));
     let document = documents(&Tree::without_links(&through(&dir), None)?, is_kept).into_values().next();
-    Ok(Some(Hidden { id, kept, document: document.map(|it| Path::new("/").join(it)) }))
+    Ok(Some(Hidden { id, kept, volume, document: document.map(|it| Path::new("/").join(it)) }))
 }
 
 /// Returns the mounts that let a task see the files written to other images' roots.

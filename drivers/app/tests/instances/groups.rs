@@ -23,6 +23,7 @@ use crate::{
 
 crate::tests!(
     services_start_in_order_and_share_names_volumes_and_a_database,
+    a_mount_changes_between_a_directory_and_a_file,
     a_link_in_the_package_is_not_mounted,
     a_worker_shares_the_files_and_its_failure_degrades_the_instance
 );
@@ -111,6 +112,22 @@ async fn services_start_in_order_and_share_names_volumes_and_a_database() {
     node.driver.remove(app.order.key).await.unwrap();
     assert_eq!(sh(&share, "cat persistent/paths/volumes/data/bye; ls -A persistent/app"), "bye\nlink\nmotd");
     assert_eq!(sh(&node.config.run, "ls sandboxes /run/netns | grep -c front || true"), "0");
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_mount_changes_between_a_directory_and_a_file() {
+    let node = Node::new();
+    let (mut app, _) = bundle(&node);
+    let script = "mkdir -p /www; (cat /conf || echo directory) >/www/index.html; exec httpd -f -p 80 -h /www";
+    for (source, page) in [("missing", "directory"), ("motd", "hello"), ("missing", "directory")] {
+        app = node.another(&app, Work::Web);
+        let front = add(&mut app, "front", script);
+        front.http_port = Some(80);
+        front.mounts = [("/conf".into(), writable(MountSource::Package(source.into())))].into();
+        node.start(&app).await;
+        assert_eq!(app.get("/").await, format!("{page}\n 200"));
+        node.driver.remove(app.order.key).await.unwrap();
+    }
     sh(node.dir.path(), "umount -l run/share");
 }
 

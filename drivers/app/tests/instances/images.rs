@@ -25,6 +25,7 @@ crate::tests!(
     an_image_keeps_the_owners_in_its_volume,
     an_image_never_loses_a_volume_silently,
     a_persistent_image_keeps_its_root_and_another_image_names_it,
+    an_image_that_drops_a_volume_is_refused,
     an_image_is_checked_and_stopped_as_it_says
 );
 
@@ -205,6 +206,24 @@ async fn a_persistent_image_keeps_its_root_and_another_image_names_it() {
     task.order.program.writable.insert("/data".into());
     node.output(&task, "true").await;
     assert_eq!(sh(&files, "cat persistent/paths/data/a.pdf"), "scan");
+    node.driver.remove(app.order.key).await.unwrap();
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn an_image_that_drops_a_volume_is_refused() {
+    let node = Node::new();
+    let mut app =
+        image(&node, json!({ "Cmd": command("exec httpd -f -p $PORT"), "Volumes": { "/srv": {} } }));
+    make_persistent(&node, &mut app);
+    node.start(&app).await;
+    let mut next = image(&node, json!({ "Cmd": command("true") }));
+    (next.order.persistence, next.inputs.local_share) =
+        (app.order.persistence.clone(), app.inputs.local_share.clone());
+    next.order.merge = Some(Conflicts::Refuse);
+    let refusal = node.run(&node.another(&next, Work::Stage)).await;
+    assert!(format!("{refusal:?}").contains("scpctl app mount shop /srv --wait"), "{refusal:?}");
+    next.order.program.writable.insert("/srv".into());
+    assert_eq!(node.run(&node.another(&next, Work::Stage)).await, InstanceRun::Succeeded);
     node.driver.remove(app.order.key).await.unwrap();
     sh(node.dir.path(), "umount -l run/share");
 }

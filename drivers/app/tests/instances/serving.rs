@@ -1,14 +1,16 @@
 //! What the platform's web servers serve, and what they deny.
 
-use scp_model::app::{Runtime, order::Work, serving::Serving};
+use scp_model::app::{Runtime, order::Work, persistence::Conflicts, serving::Serving};
 
 use crate::{
+    images::make_persistent,
     node::{App, Node, sh},
     php::share,
 };
 
 crate::tests!(
     apache_denies_private_files_whatever_htaccess_grants,
+    a_persistent_static_site_does_not_serve_php_files,
     the_front_server_denies_private_files,
     a_release_without_rules_serves_as_before,
     a_prefix_is_a_real_directory,
@@ -68,6 +70,17 @@ async fn apache_denies_private_files_whatever_htaccess_grants() {
         assert_eq!(app.status(path).await, "403", "{path}");
     }
     assert_eq!(app.get("/media/a.txt").await, "a 200");
+}
+
+async fn a_persistent_static_site_does_not_serve_php_files() {
+    let node = Node::new();
+    let mut app = node.app(Runtime::Static, &[("index.html", "page"), ("wp-config.php", "password")]);
+    make_persistent(&node, &mut app);
+    app.order.merge = Some(Conflicts::Refuse);
+    node.start(&app).await;
+    assert_eq!([app.status("/").await, app.status("/wp-config.php").await], ["200", "403"]);
+    node.driver.remove(app.order.key).await.unwrap();
+    sh(node.dir.path(), "umount -l run/share");
 }
 
 async fn the_front_server_denies_private_files() {

@@ -85,7 +85,13 @@ impl Job {
 
     pub(super) async fn prune(&self) -> Result<()> {
         let open = self.open().await?;
-        open.connection.run(open.repository.prune()).await?;
+        let pruned = open.connection.run(open.repository.prune()).await;
+        // A partner's refusal ends restic's run, so the prune cannot fall back by itself.
+        if matches!(&pruned, Err(Error::Failed(why)) if why.contains("quota")) {
+            open.connection.run(open.repository.prune_whole_packs()).await?;
+        } else {
+            pruned?;
+        }
         self.target.has_new_files.store(true, Ordering::Relaxed);
         Ok(())
     }

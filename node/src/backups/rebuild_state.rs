@@ -3,7 +3,7 @@
 //! ```text
 //! recovery code ─▶ `recovery`: the password of `city` ─▶ `city`: the state ─▶ the keys of all projects
 //! ```
-//! Nothing is written to the target. A bucket is read through its history, which includes what an intruder has deleted.
+//! Nothing is written to the target, except to replace a damaged index. A bucket is read through its history, which includes what an intruder has deleted.
 
 use std::{path::Path, pin::Pin};
 
@@ -64,6 +64,7 @@ struct Search<'a> {
     connection: Connection,
     code: RecoveryCode,
     to: Option<Time>,
+    may_repair: bool,
     warnings: Vec<String>,
 }
 
@@ -99,7 +100,10 @@ pub async fn read(
         );
         Connection::direct(&location, &credentials, &workspace)?
     };
-    let mut search = Search { daemon, connection, code, to: request.to, warnings: Vec::new() };
+    // An export is a temporary copy. A bucket's history is read-only, and a rehearsal must not touch the living city's target.
+    let may_repair =
+        request.address.is_none() || !request.is_rehearsal && !matches!(location, TargetLocation::S3 { .. });
+    let mut search = Search { daemon, connection, code, to: request.to, may_repair, warnings: Vec::new() };
     search.step("Opening the backups".into());
     let dated = |error: anyhow::Error| match request.as_of {
         Some(at) => error.context(format!("as of {at}")),
@@ -215,7 +219,7 @@ impl Search<'_> {
             "the oldest backup of the city's state is of {}, after --to",
             Time(oldest)
         );
-        let reader = self.connection.run(repository.reader()).await?;
+        let reader = self.reader(repository).await?;
         let mut other_code: Option<String> = None;
         while let Some(snapshot) = snapshots.pop() {
             let at = Time(snapshot.time);
@@ -245,6 +249,19 @@ impl Search<'_> {
         }
         let damage = self.warnings.first().map(|it| format!("; {it}")).unwrap_or_default();
         bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
+    }
+
+    /// Opens the repository for reading. One damaged index file would make all of its backups unreadable.
+    async fn reader(&mut self, repository: &Repository) -> Result<Reader> {
+        match self.connection.run(repository.reader()).await {
+            Err(Error::Damaged(why)) if self.may_repair => {
+                self.step("Rebuilding the index of the backups".into());
+                self.warnings.push(format!("the index of the city's backups was rebuilt: {why}"));
+                self.connection.run(repository.refresh_index()).await?;
+                Ok(self.connection.run(repository.reader()).await?)
+            }
+            reader => Ok(reader?),
+        }
     }
 
     /// Updates a target's location, because the backups may have been copied or mounted elsewhere.

@@ -51,12 +51,14 @@ impl Repository {
     /// Frees the data that no snapshot needs. Fails while any snapshot refers to lost data.
     pub async fn prune(&self) -> Result<()> {
         match self.run(Effort::Bulk, &["prune", "--quiet", "--cleanup-cache"]).await {
-            // The target is full, so prune without repacking: deleting whole packs needs almost no space.
-            Err(Error::Full(_)) => {
-                self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
-            }
+            Err(Error::Full(_)) => self.prune_whole_packs().await,
             pruned => pruned.map(drop),
         }
+    }
+
+    /// Prunes without repacking, which needs almost no space on the target.
+    pub async fn prune_whole_packs(&self) -> Result<()> {
+        self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
     }
 
     /// Checks the repository's structure, and reads one of [`CHECK_PARTS`] subsets of its data, selected by `day`. It
@@ -196,6 +198,29 @@ impl Repository {
             return Err(Error::Busy("a backup was saved during the erasure".into()));
         }
         Ok(ignore_missing(tokio::fs::remove_dir_all(self.cache()).await)?)
+    }
+
+    /// Removes the keys of a repository that has no other file. An interrupted `init` leaves such a key. restic 0.18 then
+    /// refuses another `init`, and 0.14 adds a second key and may later pick the wrong one. The relay does this by itself.
+    pub(super) async fn remove_unused_keys(&self) -> Result<()> {
+        let name = self.name.to_string();
+        let files = match &*self.target.access.backend {
+            Backend::Folder(path) => {
+                folder::run_in(path, &["find", &name, "-type", "f", "!", "-name", "damaged-*"]).await?
+            }
+            Backend::Sftp(sftp) => {
+                let list =
+                    ["keys", "snapshots", "index"].map(|dir| format!("@ls -1 {name}/{dir}\n")).concat();
+                sftp.run(&format!("{list}@-ls -1 {name}/config")).await?
+            }
+            Backend::S3 { bucket, .. } => return Ok(bucket.remove_unused_keys(self.name).await?),
+            Backend::Rest { .. } => return Ok(()),
+        };
+        let key = |file: &str| file.strip_prefix(&format!("{name}/keys/"))?.parse::<Digest>().ok();
+        for key in files.lines().map(key).collect::<Option<Vec<_>>>().unwrap_or_default() {
+            self.quarantine(self.name.file(FileKind::Key, key), None).await?;
+        }
+        Ok(())
     }
 
     async fn remove_quarantined(&self) -> Result<()> {

@@ -210,6 +210,8 @@ impl Repository {
         match self.id(Intent::Read).await {
             Err(Error::Missing) => {
                 self.explain_absence().await?;
+                // This fails in the usual case, in which the directory is missing. `init` reports a real fault.
+                let _ = Box::pin(self.remove_unused_keys()).await;
                 // Use repository format 2, which every supported version of restic reads.
                 self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
             }

@@ -92,6 +92,18 @@ fn packs(dir: &TempDir, name: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+async fn an_interrupted_init_is_repeated_and_a_used_key_stays() {
+    let (dir, city) = lone_repository().await;
+    let files = dir.path().join("nas/city");
+    fs::remove_file(files.join("config")).unwrap();
+    city.create_if_missing().await.unwrap();
+    city.save(sample(1), &after(None)).await.unwrap();
+    fs::remove_file(files.join("config")).unwrap();
+    city.remove_unused_keys().await.unwrap();
+    assert_eq!(fs::read_dir(files.join("keys")).unwrap().count(), 1);
+}
+
+#[tokio::test]
 async fn a_backup_reads_only_changes_and_is_restored_from_any_cursor() {
     let (_dir, city) = lone_repository().await;
     let first = city.save(sample(1), &after(Some(Digest([1; 32])))).await.expect("a lost parent is ignored");

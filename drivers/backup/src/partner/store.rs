@@ -45,6 +45,8 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 pub(super) const PAGE_FILES: usize = 1000;
 /// Number of restic lock files per repository that are accepted even when the quota is used up.
 const EXEMPT_LOCKS_MAX: usize = 32;
+/// Limits a repository's index files, relative to its packs, once the quota is used up.
+const PACK_BYTES_PER_INDEX_BYTE: u64 = 16;
 
 /// One city's repositories, for the duration of a request.
 pub(crate) struct HostedTarget<'a> {
@@ -207,7 +209,9 @@ impl<'a> HostedTarget<'a> {
         let before = size_of_tree(&path)?;
         if !self.is_exempt(file, end)? {
             let added = blocks(end).saturating_sub(before);
-            self.store.admit(self.city, self.limits, *used + added, added, &self.root)?;
+            let is_over = *used + added > self.limits.quota_bytes;
+            let counted = if is_over && self.is_needed_to_prune(file, added)? { 0 } else { *used + added };
+            self.store.admit(self.city, self.limits, counted, added, &self.root)?;
         }
         let staged = self.open(&path, used)?;
         self.record_use(file.repository, used)?;
@@ -227,6 +231,20 @@ impl<'a> HostedTarget<'a> {
         let staged = names(&dir.join(STAGED))?.iter().filter(|name| name.starts_with(locks)).count();
         Ok(self.path(file.repository.config()).try_exists()?
             && staged + names(&dir.join(locks))?.len() < EXEMPT_LOCKS_MAX)
+    }
+
+    /// Whether a file may exceed the quota because restic writes a new index before it deletes a pack.
+    fn is_needed_to_prune(&self, file: RepositoryFile, added: u64) -> io::Result<bool> {
+        if file.kind != FileKind::Index || !self.path(file.repository.config()).try_exists()? {
+            return Ok(false);
+        }
+        let size = |area: &str| size_of_tree(&self.dir(file.repository).join(area));
+        let mut staged = 0;
+        for name in names(&self.dir(file.repository).join(STAGED))? {
+            staged += if name.starts_with(file.kind.path()) { size(&format!("{STAGED}/{name}"))? } else { 0 };
+        }
+        let allowed = size(FileKind::Pack.path())? / PACK_BYTES_PER_INDEX_BYTE + CHUNK_BYTES as u64;
+        Ok(size(file.kind.path())? + staged + added <= allowed)
     }
 
     fn commit(&self, part: &FilePart, used: &mut u64) -> io::Result<()> {
@@ -268,7 +286,9 @@ impl<'a> HostedTarget<'a> {
         if self.entry(file, View::Current)?.is_none() {
             return Ok(());
         }
-        if file.kind == FileKind::Lock {
+        // A key without a config opens nothing, and would make the history of the next repository unreadable.
+        let is_unused = file.kind == FileKind::Key && !self.path(file.repository.config()).try_exists()?;
+        if file.kind == FileKind::Lock || is_unused {
             remove(&self.path(file), used)?;
             return sync_dir(&self.dir(file.repository).join(file.kind.path()));
         }

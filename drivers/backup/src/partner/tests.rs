@@ -120,12 +120,32 @@ async fn a_pruned_backup_is_recovered_and_restores_from_a_full_vault() {
     let refused = relay.supervise(restic.output("backup --stdin", b"more")).await;
     assert!(!refused.is_ok_and(|output| output.status.success()));
     assert!(relay.last_error().unwrap().to_string().contains("quota"));
+    restic.run("unlock --remove-all").await;
+    let snapshots: Vec<_> = storage.list(City, FileKind::Snapshot).try_collect().await.unwrap();
+    for snapshot in &snapshots[1..] {
+        restic.run(&format!("forget {}", snapshot.name)).await;
+    }
+    restic.run("prune --max-repack-size=0").await;
+    restic.run("forget latest").await;
+    restic.run("prune --max-unused=0").await;
+    assert!(packs(&storage).await.is_empty());
 
     let mut anonymous = TcpStream::connect(relay.url().split_once('@').unwrap().1).await.unwrap();
     anonymous.write_all(b"GET /city/config HTTP/1.1\r\nHost: relay\r\n\r\n").await.unwrap();
     let mut status = [0u8; 12];
     anonymous.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 401");
+}
+
+#[tokio::test]
+async fn the_key_of_an_interrupted_init_leaves_the_history() {
+    let (host, storage) = Host::start().await;
+    let relay = Relay::start(Arc::new(storage)).await.unwrap();
+    Restic::through(&relay).run("init").await;
+    fs::remove_file(host.path(City.config())).unwrap();
+    Restic::through(&relay).run("init").await;
+    let keys = PartnerStorage::new(host.clone(), HISTORY).list(City, FileKind::Key);
+    assert_eq!(keys.try_collect::<Vec<_>>().await.unwrap().len(), 1);
 }
 
 #[tokio::test]

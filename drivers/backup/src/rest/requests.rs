@@ -110,6 +110,7 @@ impl Handler {
                 if self.storage.read(repository.config(), 0..0).await?.is_some() {
                     return Err(failed(format!("the repository {repository} exists already")));
                 }
+                self.remove_unused_keys(repository).await?;
             }
             (&Method::POST, Some(Resource::File(file))) => {
                 let _permit = self.admit(file).await;
@@ -125,6 +126,20 @@ impl Handler {
             }
         }
         Ok(StatusCode::OK.into_response())
+    }
+
+    /// Removes the key that an interrupted `init` has left in a repository without a config.
+    async fn remove_unused_keys(&self, repository: RepositoryName) -> Result<()> {
+        for kind in [FileKind::Snapshot, FileKind::Index] {
+            if self.storage.list(repository, kind).try_next().await?.is_some() {
+                return Ok(());
+            }
+        }
+        let keys: Vec<_> = self.storage.list(repository, FileKind::Key).try_collect().await?;
+        for key in keys {
+            self.storage.delete(repository.file(FileKind::Key, key.name)).await?;
+        }
+        Ok(())
     }
 
     /// Waits for a transfer slot. Lock files need none, because restic gives up if it cannot refresh its

@@ -36,6 +36,24 @@ impl Bucket {
         Ok(is_hidden || self.is_overwritten(&config).await?)
     }
 
+    /// Destroys the keys of a repository that has never had another file.
+    pub(crate) async fn remove_unused_keys(&self, repository: RepositoryName) -> Result<()> {
+        let (mut objects, mut keys) =
+            (self.objects(&format!("{repository}/"), Scope::AllVersions), Vec::new());
+        while let Some(object) = objects.try_next().await? {
+            if object.file.kind != FileKind::Key {
+                return Ok(());
+            }
+            keys.push(object);
+        }
+        for key in &keys {
+            for version in &key.versions {
+                self.delete_version(key.file, version).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the original versions of a repository's deleted or overwritten files current again. It destroys
     /// no version, and can be repeated. The next [`Self::protect`] must be given the default `Protection`,
     /// because these files keep their dates and would not count as new.

@@ -76,7 +76,10 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let changed = fact.generation < vm.generation || fact.reboots < vm.spec.reboots;
     let is_hard_reboot = vm.control.task == Some(VmTask::HardReboot) && fact.reboots < vm.spec.reboots;
     let is_paused = vm.control.is_paused;
-    let has_old_hardware = fact.generation < vm.control.hardware_generation;
+    // Each reboot adds one generation. A further one is a change, such as a new volume, that the guest may still lack.
+    let pending_reboots = vm.spec.reboots.saturating_sub(fact.reboots);
+    let has_old_hardware = fact.generation < vm.control.hardware_generation
+        || fact.generation.saturating_add(pending_reboots) < vm.generation;
     match (fact.run, vm.spec.restart) {
         (RunState::Running | RunState::Paused, _) if is_hard_reboot => Intent::PowerOff,
         // A reboot in place would keep the old hardware, so power the VM off first.

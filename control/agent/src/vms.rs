@@ -244,8 +244,8 @@ impl<'a> Round<'a> {
         let (phase, message) = self.phase(here);
         let message = message.map(report::message);
         let failures = self.memory.vms.get(&vm.id).map_or(0, |memory| memory.failures);
-        // Do not report a reboot as applied until its op has ended. The driver records the reboot first, and
-        // the guest may then keep running for minutes while it shuts down.
+        // Do not report a reboot as applied until its op has ended. The driver counts the reboot before it
+        // starts the guest again.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
         let status = &vm.status;
         let observed_generation = match observed_generation(here) {

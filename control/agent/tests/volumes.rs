@@ -118,6 +118,26 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
 }
 
 #[test]
+fn a_reboot_powers_a_guest_off_if_it_lacks_an_attached_volume() {
+    for is_attached in [false, true] {
+        let mut town = town();
+        let mut agent = Agent::new(town.node("n1"));
+        agent.observed(observed(&town, 0));
+        if is_attached {
+            let spec = Spec::Volume(Volume { vm: Some(WEB), ..Volume::new(2048, 1) });
+            town.add(ResourceId::from_u128(3), "more", spec);
+        }
+        town.lead(Command::RebootVm(RebootVm { vm: WEB })).expect("it is to reboot");
+        let ops = plan(&mut agent, &town);
+        match about_web(&ops) {
+            Some(Op::StopVm { grace_ms: 1.., .. }) if is_attached => {}
+            Some(Op::RebootVm { .. }) if !is_attached => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
 fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
     let mut town = town();
     town.rise_to(Level::THIRD.0);

@@ -256,6 +256,26 @@ fn a_vm_survives_the_removal_of_its_image_and_waits_for_one_that_is_missing() {
 }
 
 #[test]
+fn an_interrupted_reboot_is_repeated() {
+    on_a_server("an_interrupted_reboot_is_repeated", || async {
+        let world = RealWorld::new().await;
+        let driver = world.connect().await;
+        let (vm, epoch) = (VmId::from_u128(0x20f), Epoch(1));
+        let order = world.order(vm, epoch, Guest::Stubborn);
+        driver.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("starts");
+        let pid = RealWorld::pid(vm);
+        let reboot = |grace_ms| Op::RebootVm { vm, epoch, generation: 2, reboots: 1, grace_ms };
+        let (slow, limit) = (reboot(60_000), std::time::Duration::from_secs(2));
+        assert!(tokio::time::timeout(limit, driver.carry_out(&slow)).await.is_err());
+        assert_eq!(fact(&driver, vm).await.map(|it| it.reboots), Some(0));
+        driver.carry_out(&reboot(0)).await.expect("reboots");
+        assert_eq!(fact(&driver, vm).await.map(|it| (it.reboots, it.run)), Some((1, RunState::Running)));
+        assert_ne!(RealWorld::pid(vm), pid);
+        driver.carry_out(&Op::RemoveVm { vm, epoch }).await.expect("is removed");
+    });
+}
+
+#[test]
 fn a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself() {
     on_a_server("a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself", || async {
         let mut world = RealWorld::new().await;

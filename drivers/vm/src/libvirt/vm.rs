@@ -10,7 +10,7 @@
 //!            lower epoch ──────────────▶ RemoveVm of it, then as if nothing were here
 //!            higher epoch ─────────────▶ fenced
 //! StopVm     record "stopped" ─▶ power button and guest agent, repeatedly ─▶ (grace period over) destroy
-//! RebootVm   record "rebooting" and its number ─▶ as StopVm ─▶ start
+//! RebootVm   record "rebooting" ─▶ as StopVm ─▶ record its number ─▶ start
 //! RemoveVm   destroy ─▶ files ─▶ undefine
 //! ```
 
@@ -285,12 +285,15 @@ impl Libvirt {
         }
         let power = if state.is_active() { Power::Rebooting } else { record.power };
         let noted = Record { generation, reboots, power, ..record };
-        self.write(&doing, noted).await?;
         // A guest that is off needs no reboot, because its next start is a fresh boot anyway.
         if !state.is_active() {
+            self.write(&doing, noted).await?;
             return self.told(&doing, vm).await;
         }
+        // Count the reboot only when the guest is off, so that an interrupted one is repeated.
+        self.write(&doing, Record { power, ..record }).await?;
         self.bring_down(&doing, vm, Duration::from_millis(grace_ms)).await?;
+        self.write(&doing, noted).await?;
         let off = self.told(&doing, vm).await?;
         self.run(&doing, noted).await?;
         Ok(crate::record::rebooted(&off, self.told(&doing, vm).await?))

@@ -262,6 +262,23 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
 }
 
 #[tokio::test]
+async fn each_crashed_vm_has_a_warning_of_its_own() {
+    let city = FakeCity::new().await;
+    for name in ["test", "production"] {
+        let id = city.vm(name).await;
+        city.place(&id);
+        let vm: scp_model::VmId = id.parse().expect("an id");
+        let placed = city.cluster.snapshot().compute.vms[&vm].clone();
+        let (epoch, observed_generation) =
+            (placed.placement.expect("it was placed").epoch, placed.generation);
+        let phase = VmPhase::Crashed;
+        apps::report(&city, Report::Vm { vm, epoch, observed_generation, phase, message: None, failures: 1 });
+        let message = warning(&city, &format!("vm_unavailable:{id}")).await["message"].to_string();
+        assert!(message.contains(name), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn the_remedy_for_a_lost_server_names_what_its_removal_loses() {
     let (city, [_, second, _]) = shop().await;
     let liveness = Liveness::Down {

@@ -223,22 +223,17 @@ impl TargetView<'_> {
             out.add_coded("backup_target_own_disk", &message::target_on_own_disk(name, device), remedy)
                 .about(name);
         }
-        let titles = |counts: fn(&ItemStanding) -> bool| {
-            named(
-                &self.items.iter().filter(|it| counts(it)).map(|it| self.title(it.item)).collect::<Vec<_>>(),
-            )
-        };
-        if let Some(first) = self.items.iter().find_map(|it| it.status.failure.as_ref()) {
-            let message = message::backup_failed(
-                titles(|it| it.status.failure.is_some()),
-                name,
-                self.names.words(&first.why),
-            );
-            out.add_coded("backup_failed", &message, &again).about(name);
+        // Each item has its own warning, because an alert is sent once per warning.
+        let about = |it: &ItemStanding| format!("{name}:{}", it.item.id());
+        let failed = self.items.iter().filter_map(|it| Some((it, it.status.failure.as_ref()?)));
+        for (it, failure) in failed.take(WARNINGS_EACH) {
+            let message = message::backup_failed(self.title(it.item), name, self.names.words(&failure.why));
+            out.add_coded("backup_failed", &message, &again).about(about(it));
         }
-        let overdue = titles(|it| it.is_overdue && it.status.failure.is_none());
-        if !overdue.is_empty() {
-            out.add_coded("backup_overdue", &message::backup_overdue(overdue, name), &show).about(name);
+        let overdue = self.items.iter().filter(|it| it.is_overdue && it.status.failure.is_none());
+        for it in overdue.take(WARNINGS_EACH) {
+            let message = message::backup_overdue(self.title(it.item), name);
+            out.add_coded("backup_overdue", &message, &show).about(about(it));
         }
         let mut own = Warnings::default();
         for (key, repository) in self.state.backups.repositories.iter().filter(|(key, _)| key.target == *name)

@@ -69,8 +69,9 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     let shares = services.iter().filter_map(|it| Some((&it.service, it.usage?)));
     let filling = shares.filter(|(_, usage)| fullest(usage).0 >= NEARLY_FULL_PERCENT);
     filling.take(WARNINGS_EACH).for_each(|(share, usage)| warn_of_usage(share, &usage, names, out));
-    let failed =
-        services.iter().filter(|it| it.result.state == ServiceState::Down && it.service.probes.is_ok());
+    // The other warnings about VMs are summaries. An alert is sent once per warning, so one VM would hide the next.
+    let needs_warning = |it: &Checked| it.service.probes.is_ok() || it.service.kind == ServiceKind::Vm;
+    let failed = services.iter().filter(|it| it.result.state == ServiceState::Down && needs_warning(it));
     failed.take(WARNINGS_EACH).for_each(|it| warn_of_failure(it, names, out));
     let unchecked: Vec<_> = services.iter().filter(|it| it.result.state == ServiceState::Unchecked).collect();
     let describe = |Checked { service, result, .. }: &&Checked| {

@@ -100,7 +100,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Test { name } => {
             let name = name_of(name);
             match app.slow_client().await?.test_alert(&name).await?.failure {
-                None => app.out.talk(format!("The test alert was delivered to {name}.")),
+                None => app.out.talk(format!(
+                    "The test alert was delivered to {name}.\n\
+                     This tested one server. Any server may send alerts, so run this command on each."
+                )),
                 Some(why) => {
                     return Err(CliError::failed(format!("the test alert was not delivered to {name}"))
                         .because(why)

@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn a_text_in_another_encoding_says_how_it_is_converted() {
         let file = NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), b"ol\xe1").unwrap();
+        fs::write(file.path(), b"ol\xe1").unwrap();
         let error = text(file.path(), 10).unwrap_err();
         let command = format!("iconv -f WINDOWS-1252 -t UTF-8 {}", file.path().display());
         assert!(error.what.contains(&command), "{}", error.what);

@@ -85,15 +85,6 @@ async fn each_failed_backup_has_a_warning_of_its_own() {
     city.put("admin", NAS, at("/mnt/usb")).await.ok();
     for volume in ["scratch", "register"] {
         let id = create(&city, "/v1/volumes", json!({ "name": volume, "size_mib": 10 })).await;
-        city.cluster
-            .state
-            .lock()
-            .expect("no panic")
-            .storage
-            .volumes
-            .get_mut(&id)
-            .expect("it exists")
-            .contents = Contents::Equal;
         let item = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
         let failed = RepositoryReport::Failed { ticket: None, item, why: "unreadable".into() };
         let (node, report) = (city.cluster.node, TargetReport::Repository(Some(DEFAULT), failed));

@@ -3,10 +3,14 @@
 use std::{
     ffi::OsString,
     fs::{self, File, Permissions},
-    io::{self, IsTerminal, Read, Write},
+    io::{
+        self,
+        ErrorKind::{PermissionDenied, ResourceBusy},
+        IsTerminal, Read, Write,
+    },
     os::unix::{
         ffi::OsStringExt,
-        fs::{MetadataExt, PermissionsExt},
+        fs::{MetadataExt, PermissionsExt, fchown},
     },
     path::{Path, PathBuf},
 };
@@ -119,13 +123,14 @@ pub fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Writes a report durably. An earlier file keeps its content if that fails, and its permissions otherwise.
+/// Writes a report durably. An earlier file keeps its content if that fails, and its owner and permissions otherwise.
 pub fn write_report(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     let replace = || {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut builder = tempfile::Builder::new();
         let mut new = builder.permissions(Permissions::from_mode(0o666)).tempfile_in(folder_of(&path))?;
         if let Ok(earlier) = path.metadata() {
+            fchown(new.as_file(), Some(earlier.uid()), Some(earlier.gid()))?;
             new.as_file().set_permissions(earlier.permissions())?;
         }
         new.as_file_mut().write_all(content.as_ref())?;
@@ -133,7 +138,12 @@ pub fn write_report(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
         new.persist(&path)?;
         File::open(folder_of(&path))?.sync_all()
     };
-    let written = if is_replaceable(path) { replace() } else { fs::write(path, &content) };
+    let written = match is_replaceable(path).then(replace) {
+        Some(Err(error)) if !matches!(error.kind(), PermissionDenied | ResourceBusy) => Err(error),
+        Some(Ok(())) => Ok(()),
+        // A device, a mounted file, or a file whose directory or owner is somebody else's, is written in place.
+        None | Some(Err(_)) => fs::write(path, &content),
+    };
     written.map_err(|error| CliError::file(path, &error))
 }
 

@@ -91,11 +91,13 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     if spec.order.work == Work::Web && spec.member().is_none() {
         let volumes = config.into_iter().flat_map(ImageConfig::volumes);
         let volumes: String = volumes.map(|path| format!("{}\n", path.display())).collect();
-        for (file, content) in [(format!("{name}/{VOLUMES}"), volumes.as_str()), (CURRENT.into(), name)] {
-            // A full share must not prevent a restart.
-            if roots.read(&file).unwrap_or_default() != content {
-                roots.write(file, content, 0o644)?;
-            }
+        // A full share must not prevent a restart.
+        let list = format!("{name}/{VOLUMES}");
+        if !roots.has(&list) {
+            let _ = roots.write(list, volumes, 0o644);
+        }
+        if !roots.read(CURRENT).is_ok_and(|it| it == name) {
+            roots.write(CURRENT, name, 0o644)?;
         }
     }
     mount_bind(&kept, paths.root())?;

@@ -37,7 +37,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let kept: Vec<PathBuf> =
         named.map(|path| Path::new(&files.code_dir).join(path)).chain(image.volumes()).collect();
     let (dir, next) = (instance.spec.share_dir(persistence.share)?, kept_root::name(order, Some(image)));
-    let Some(Hidden { id, kept, document, volume }) =
+    let Some(Hidden { id, kept, document, volume, has_run_before }) =
         spawn_blocking(move || find(&dir, next, kept)).await??
     else {
         return Ok(());
@@ -46,7 +46,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     if let Some(volume) = volume {
         let loss = format!("without the files in {volume}, which is no volume of the new image");
         let keep = format!("scpctl app mount {name} {volume} --wait");
-        if order.merge == Some(Conflicts::Refuse) {
+        if order.merge == Some(Conflicts::Refuse) && !has_run_before {
             return Err(io::Error::other(format!(
                 "this release would start {loss}. Keep them first: {keep}. To start without them, add --conflicts package"
             )));
@@ -113,6 +113,8 @@ struct Hidden {
     document: Option<PathBuf>,
     /// A volume with files that the next release does not mount.
     volume: Option<String>,
+    /// Whether the next image has run before, as in a rollback.
+    has_run_before: bool,
 }
 
 fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Result<Option<Hidden>> {
@@ -133,7 +135,14 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
     kept.retain(|path| tree.has(on_share(path)) || tree.has(directory_of(&path.to_string_lossy())));
     let is_kept = |path: &Path| kept.iter().any(|dir| Path::new("/").join(path).starts_with(dir));
     let document = documents(&Tree::without_links(&through(&dir), None)?, is_kept).into_values().next();
-    Ok(Some(Hidden { id, kept, volume, document: document.map(|it| Path::new("/").join(it)) }))
+    let has_run_before = next.is_some_and(|next| tree.has(kept_root::upper(&next)));
+    Ok(Some(Hidden {
+        id,
+        kept,
+        volume,
+        has_run_before,
+        document: document.map(|it| Path::new("/").join(it)),
+    }))
 }
 
 /// Returns the mounts that let a task see the files written to other images' roots.

@@ -222,8 +222,14 @@ async fn an_image_that_drops_a_volume_is_refused() {
     next.order.merge = Some(Conflicts::Refuse);
     let refusal = node.run(&node.another(&next, Work::Stage)).await;
     assert!(format!("{refusal:?}").contains("scpctl app mount shop /srv --wait"), "{refusal:?}");
-    next.order.program.writable.insert("/srv".into());
-    assert_eq!(node.run(&node.another(&next, Work::Stage)).await, InstanceRun::Succeeded);
+    let mut keeping = node.another(&next, Work::Stage);
+    keeping.order.program.writable.insert("/srv".into());
+    assert_eq!(node.run(&keeping).await, InstanceRun::Succeeded);
+    // A return to an image that has run before only warns.
+    node.output(&next, "true").await;
+    let rollback = node.another(&next, Work::Stage);
+    assert_eq!(node.run(&rollback).await, InstanceRun::Succeeded);
+    node.logged(&rollback, "starts without the files in /srv").await;
     node.driver.remove(app.order.key).await.unwrap();
     sh(node.dir.path(), "umount -l run/share");
 }

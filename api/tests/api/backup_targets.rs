@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::{
     city::{DEFAULT, FakeCity, name},
     cluster::TestCluster,
-    redundancy::{create, warning},
+    redundancy::warning,
 };
 
 const NAS: &str = "/v1/backup-targets/nas";
@@ -83,18 +83,17 @@ async fn a_target_is_tested_before_it_is_stored_and_a_real_mount_wins() {
 async fn each_failed_backup_has_a_warning_of_its_own() {
     let city = city().await;
     city.put("admin", NAS, at("/mnt/usb")).await.ok();
-    for volume in ["scratch", "register"] {
-        let id = create(&city, "/v1/volumes", json!({ "name": volume, "size_mib": 10 })).await;
-        let item = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
+    for (project, item) in [(Some(DEFAULT), Subject::Project(DEFAULT)), (None, Subject::City)] {
         let failed = RepositoryReport::Failed { ticket: None, item, why: "unreadable".into() };
-        let (node, report) = (city.cluster.node, TargetReport::Repository(Some(DEFAULT), failed));
+        let (node, report) = (city.cluster.node, TargetReport::Repository(project, failed));
         let report = ReportTarget { node, target: name("nas"), identity: "/mnt/usb".into(), report };
         city.cluster
             .apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)))
             .result
             .expect("a report");
-        let message = warning(&city, &format!("backup_failed:nas:{id}")).await["message"].to_string();
-        assert!(message.contains(volume), "{message}");
+        let message =
+            warning(&city, &format!("backup_failed:nas:{}", item.id())).await["message"].to_string();
+        assert!(message.contains("unreadable"), "{message}");
     }
 }
 

@@ -90,8 +90,8 @@ impl Plan {
             {
                 return Err(Error::settings(
                     "this package would publish the files that the application has written, because its runtime or \
-                     document root differs. Push under another --name. Or check the files with scpctl app diff, and \
-                     state document_root in scp.toml",
+                     document root differs. Push under another --name. To publish them, state document_root in \
+                     scp.toml. List them first: scpctl app diff NAME",
                 ));
             }
             settings.shared = stated.shared;

@@ -364,7 +364,7 @@ pub enum OperationUpdate {
     },
     /// A lost volume or database never had data, so it restarts empty like a new one.
     RestartEmpty(ResourceKey),
-    /// This application's files were reverted to match its next release, so the live release must not start on them.
+    /// This application's files were reverted to match its next release, which becomes live so that no other starts on them.
     FilesReverted(ResourceId),
     /// Starts the operation's next stage; the work so far is complete. Clears `is_published`, and replaces
     /// all checkpoints with this value under the key [`STAGE`].

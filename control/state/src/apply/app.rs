@@ -162,6 +162,17 @@ impl Change<'_> {
         self.respec(key_of(id), Spec::App(app));
     }
 
+    /// Makes the next release live before it has started. If it failed as a rollout, the former release would
+    /// start again, with its newer databases and the reverted files.
+    pub(super) fn accept_reverted_files(&mut self, id: ResourceId) {
+        let status = self.state.apps.statuses.contains_key(&id).then(|| self.app_status(id));
+        let Some(release) = status.and_then(|it| it.releases.get_mut(&it.next?)) else { return };
+        release.is_staged = true;
+        if release.code.is_some() {
+            super::app_step::promote(self, id);
+        }
+    }
+
     /// Marks a release as failed, if it is being rolled out.
     pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: String) {
         let status = self.app_status(id);

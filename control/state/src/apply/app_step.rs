@@ -4,10 +4,10 @@
 //! - No step takes the last healthy instance from a running application, whatever was planned. A persistent application is the
 //!   exception: its instance has to end before the next one starts.
 //! - Two releases never use the same persistent files at once.
-//! - A release becomes live only with a healthy instance on a node that is up.
+//! - A release becomes live only with a healthy instance on a node that is up, except in a rollback with data.
 
 use scp_model::{
-    Epoch, Name, NodeId, Timestamp,
+    Epoch, Name, NodeId, ResourceId, Timestamp,
     app::{
         InstanceKey,
         order::InstanceRun,
@@ -49,7 +49,7 @@ impl Effect for StepApp {
             }
             AppStep::Remove(epoch) => change.remove_instance(key(*epoch)),
             AppStep::Abandon { epoch, why } => change.abandon_instance(key(*epoch), why),
-            AppStep::Promote => promote(change, self),
+            AppStep::Promote => promote(change, id),
             AppStep::Scale(instances) => {
                 let status = change.app_status(id);
                 (status.wanted, status.scaled_at) = (*instances, now);
@@ -133,9 +133,9 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
     }
 }
 
-fn promote(change: &mut Change<'_>, step: &StepApp) {
+pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     let now = change.now();
-    let status = change.app_status(step.app);
+    let status = change.app_status(app);
     let Some(release) = status.next.take() else { return };
     if let Some(former) = status.live.replace(release).and_then(|former| status.releases.get_mut(&former)) {
         former.phase = ReleasePhase::Retired;
@@ -145,7 +145,7 @@ fn promote(change: &mut Change<'_>, step: &StepApp) {
     for old in status.instances.values_mut().filter(|it| it.is_web() && it.release != release) {
         old.draining_since.get_or_insert(now);
     }
-    change.app_event(step.app, AppEvent::ReleaseLive { release });
+    change.app_event(app, AppEvent::ReleaseLive { release });
 }
 
 fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp) {

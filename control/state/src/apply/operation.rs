@@ -113,12 +113,7 @@ fn updated(
         }
         OperationUpdate::KeepSnapshot(id) => change.keep_snapshot(&operation, id),
         OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
-        OperationUpdate::FilesReverted(app) => {
-            let status = change.state.apps.statuses.contains_key(&app).then(|| change.app_status(app));
-            if let Some(release) = status.and_then(|it| it.releases.get_mut(&it.next?)) {
-                release.is_staged = true;
-            }
-        }
+        OperationUpdate::FilesReverted(app) => change.accept_reverted_files(app),
         OperationUpdate::StartStage(stage) => {
             if operation.checkpoints.contains_key(CANCEL_REQUESTED) {
                 operation.phase = OperationPhase::Cancelled;

@@ -57,7 +57,7 @@ struct Plan {
     databases: Vec<(ResourceId, ResourceId)>,
 }
 
-/// Roll a persistent application back with its files and databases. The operation ends when the release's rollout starts.
+/// Roll a persistent application back with its files and databases. The operation ends when the release is starting.
 #[utoipa::path(post, path = "/v1/apps/{name}/revert", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery), request_body = v1::AppRevert,
     responses(

@@ -7,7 +7,7 @@ use scp_model::{NodeId, ProjectId, backup::BackupSchedule};
 use scp_state::State;
 
 use super::{
-    probes::{Prober, plan},
+    probes::{Prober, balancers, plan},
     view::{self, Names, Quorum, Seen},
 };
 use crate::{health::VOTERS_MIN, v1};
@@ -68,7 +68,10 @@ pub(crate) async fn status(
     let folders = schedules.flat_map(|(_, schedule)| plan::folder(state, schedule)).collect();
     let prober = |recency| Prober::new(cluster, state, recency).knowing(&contacts, &servers_there);
     let (of_services, of_folders) = (prober(recency), prober(Recency::Minute));
-    let (services, folders) = futures::join!(of_services.check(services), of_folders.gather(folders));
+    let of_balancers =
+        async { if projects.is_none() { balancers::failing(cluster, state).await } else { Vec::new() } };
+    let (services, folders, failing_balancers) =
+        futures::join!(of_services.check(services), of_folders.gather(folders), of_balancers);
     let agreement = cluster.agreement();
     let drained = state.nodes_up().filter(|node| node.draining);
     let stuck_drains = drained.map(|node| (node.id, cluster.staying(state, node.id)));
@@ -77,6 +80,7 @@ pub(crate) async fn status(
         at: cluster.now(),
         nodes_shown: projects.is_none(),
         services,
+        failing_balancers,
         without_outside_backup: view::without_outside_backup(state, &folders, cluster.now(), is_visible),
         names,
         servers_there,

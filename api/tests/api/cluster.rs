@@ -356,6 +356,10 @@ impl Nodes for TestCluster {
                     it.targets.iter().map(*self.probes.lock().expect("no panic")).collect();
                 it.reply(&outcomes.ok_or(ClusterError::Internal { why: "unknown request".into() })?)
             }
+            NodeRequest::GetBackendHealth(it) => {
+                let target = Target::Application { pool: it.pool.clone(), http: None };
+                it.reply(&self.probes.lock().expect("no panic")(&target).map(|it| it == Outcome::Passed))
+            }
             NodeRequest::GetAppServices(it) => it.reply(&Vec::new()),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
             // A fake certificate chain is just the host name that it is valid for.

@@ -11,6 +11,7 @@ mod backup_targets;
 mod backups;
 mod bad_input;
 mod batch;
+mod certificates;
 mod cities;
 mod city;
 mod cluster;

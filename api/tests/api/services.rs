@@ -262,6 +262,37 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
 }
 
 #[tokio::test]
+async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
+    let city = FakeCity::risen().await;
+    let id = city.vm("web").await;
+    city.place(&id);
+    let vm: scp_model::VmId = id.parse().expect("an id");
+    let placed = city.cluster.snapshot().compute.vms[&vm].clone();
+    let (epoch, observed_generation) = (placed.placement.expect("it was placed").epoch, placed.generation);
+    apps::report(
+        &city,
+        Report::Vm { vm, epoch, observed_generation, phase: VmPhase::Running, message: None, failures: 0 },
+    );
+    let settings = json!({ "member_port": 80, "add_members": ["web"] });
+    create(&city, "/v1/load-balancers", json!({ "name": "front", "protocol": "http", "settings": settings }))
+        .await;
+    let warns = async || stale(&city).await.1.contains(&"load_balancer_unavailable".into());
+    set_probes(&city, |it| {
+        Some(if matches!(it, Target::Application { .. }) {
+            Outcome::Failed("refused".into())
+        } else {
+            Outcome::Passed
+        })
+    });
+    assert!(!warns().await, "the guest may still be booting");
+    city.cluster.advance_ms(121_000);
+    assert!(warns().await);
+    assert_begins(&city, "Degraded").await;
+    set_probes(&city, |_| Some(Outcome::Passed));
+    assert!(!warns().await);
+}
+
+#[tokio::test]
 async fn each_crashed_vm_has_a_warning_of_its_own() {
     let city = FakeCity::new().await;
     for name in ["test", "production"] {

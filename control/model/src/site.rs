@@ -90,7 +90,7 @@ pub struct Certificate {
     /// If true, the leader obtains and renews the certificate by ACME. Otherwise a user has uploaded it.
     pub is_acme: bool,
     pub issued: Option<Issued>,
-    /// `issued` was uploaded, and serves only until ACME has issued another.
+    /// `issued` serves only until ACME has issued another. It was uploaded, is overdue, or is from an earlier CA.
     pub is_interim: bool,
     /// The HTTP-01 challenge in progress: its token, and what routers answer.
     pub challenge: Option<(String, String)>,

@@ -1,8 +1,14 @@
 //! Lists the units that block a drain because they fit on no other node, with the reasons. The same board decides as
 //! for the actual moves.
 
-use scp_model::{Kind, NodeId, ResourceId, ResourceKey, Unit, app::InstanceKey, explain::Staying, vm::Vm};
-use scp_state::State;
+use scp_model::{
+    Kind, NodeId, ResourceId, ResourceKey, Unit,
+    app::InstanceKey,
+    explain::{Obstacle, Staying},
+    node::Node,
+    vm::Vm,
+};
+use scp_state::{State, feasibility};
 
 use crate::{
     apps::NewInstance,
@@ -26,12 +32,41 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
             Unit::Vm(vm) => obstacle(state, &mut board, state.compute.vms.get(&vm)?, node),
             Unit::Member(database) => obstacle_of_primary(state, &mut board, database, node),
             Unit::Instance(key) => obstacle_of_instance(state, &mut board, key, node),
-            // Volume replicas and heads never block a drain.
+            // Volume replicas never block a drain. A head does only as the server of a share or an export.
             Unit::Replica(_) | Unit::Head(_) => None,
         };
         Some(Staying { unit, why: why? })
     });
-    staying.collect()
+    let mut staying: Vec<Staying> = staying.collect();
+    let served =
+        state.storage.volumes.iter().filter(|(id, it)| it.server == Some(node) && state.needs_server(**id));
+    for (volume, _) in served {
+        let why = obstacle_of_server(state, *volume, node, &staying);
+        staying.extend(why.map(|why| Staying { unit: Unit::Head(*volume), why }));
+    }
+    staying
+}
+
+/// Why the node has to go on serving a share or an exported volume. A persistent application's share stays
+/// with its instance.
+fn obstacle_of_server(
+    state: &State,
+    volume: ResourceId,
+    from: NodeId,
+    staying: &[Staying],
+) -> Option<String> {
+    let share_of = |key: InstanceKey| state.app(key.app)?.local_share_of(state.instance(key)?);
+    let is_resident = |it: &&Staying| matches!(it.unit, Unit::Instance(key) if share_of(key) == Some(volume));
+    if let Some(resident) = staying.iter().find(is_resident) {
+        return Some(resident.why.clone());
+    }
+    let lack = |node: &Node| {
+        let obstacle = feasibility::obstacle_of_share_server(state, volume, node);
+        let obstacle = obstacle.or_else(|| node.draining.then_some(Obstacle::Draining))?;
+        Some(format!("{} {obstacle}", node.profile.name))
+    };
+    let lacks: Option<Vec<String>> = state.nodes.values().filter(|node| node.id != from).map(lack).collect();
+    lacks.map(explained)
 }
 
 /// Why a database's primary has to stay on the node. If a new member can take over, capacity for it is
@@ -91,7 +126,11 @@ fn no_place<'a>(board: &Board<'a>, from: NodeId, unit: impl Placeable<'a>) -> St
     let others = board.slots.iter().filter(|slot| slot.node.id != from);
     let lacks =
         others.filter_map(|slot| Some(format!("{} {}", slot.node.profile.name, unit.obstacle(board, slot)?)));
-    let lacks: Vec<String> = lacks.take(NODES_NAMED).collect();
+    explained(lacks.take(NODES_NAMED).collect())
+}
+
+fn explained(mut lacks: Vec<String>) -> String {
+    lacks.truncate(NODES_NAMED);
     match lacks.is_empty() {
         true => "there is no other node".to_owned(),
         false => format!("no other node takes it: {}", lacks.join("; ")),

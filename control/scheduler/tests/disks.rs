@@ -294,3 +294,19 @@ fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
     });
     assert!(first != second && second == third);
 }
+
+#[test]
+fn a_share_blocks_a_drain_until_another_node_can_serve_it() {
+    let (mut town, id) = (city(&["n1", "n2"]), ResourceId::from_u128(8));
+    town.rise_to(Level::THIRD.0);
+    town.rise_to(Level::FOURTH.0);
+    let support = || vec![Report::AppSupport(AppSupport { serves_shares: true, ..Default::default() })];
+    town.report("n1", support());
+    let share = Some(Share { network: None, address: None });
+    town.add(id, "files", Spec::Volume(Volume { share, ..Volume::new(1000, 2) }));
+    settle(&mut town);
+    let staying = scp_scheduler::staying(&town.state, town.node("n1"));
+    assert!(matches!(&staying[..], [it] if it.why.contains("NFS server")), "{staying:?}");
+    town.report("n2", support());
+    assert!(scp_scheduler::staying(&town.state, town.node("n1")).is_empty());
+}

@@ -90,7 +90,7 @@ pub struct Node {
     /// Number of application instances that the node runs, or has yet to remove.
     #[serde(default)]
     pub app_instances: u64,
-    /// Number of shares that the node serves.
+    /// Number of shares and exported volumes that the node serves.
     #[serde(default)]
     pub shares_served: u64,
     /// The node's database engines, with their versions.
@@ -156,7 +156,7 @@ pub struct DrainPreview {
     /// Databases whose writes no other node can take over: the drain waits for them, too.
     #[serde(default)]
     pub staying_databases: Vec<StayingDatabase>,
-    /// Descriptions of the applications whose last healthy instance is on the node and fits on no other.
+    /// Descriptions of the applications, shares and exported volumes that no other node can serve.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub staying_apps: Vec<String>,
     /// Number of VMs that would migrate live.

@@ -137,7 +137,7 @@ pub struct Certificate {
     pub acme: bool,
     /// Absent until ACME has issued the certificate. The city's CA stands in meanwhile.
     pub issued: Option<IssuedCertificate>,
-    /// `issued` was uploaded, and serves only until ACME has issued another.
+    /// `issued` serves only until ACME has issued another.
     #[serde(default)]
     pub interim: bool,
     /// Why the last ACME order failed.

@@ -5,6 +5,7 @@
 //!  state ─▶ plan (which node probes what) ─▶ one request to each node ─▶ evidence ─▶ the worst result of each service
 //! ```
 
+pub(crate) mod balancers;
 mod evidence;
 pub(crate) mod plan;
 

@@ -97,12 +97,13 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     warn_of_shares(state, names, out);
     for (resource, certificate) in state.each::<Certificate>() {
         let (host, failure) = (names.words(&certificate.host), certificate.failure.as_ref());
-        let message = match failure.filter(|_| certificate.is_acme) {
+        let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
+        let message = match failure.filter(|_| is_renewed) {
             Some((_, why)) => Some(format!("ACME issued no certificate for {host}: {}", names.words(why))),
-            None => expiry(state.time, certificate.issued.as_ref(), certificate.is_acme, host),
+            None => expiry(state.time, certificate.issued.as_ref(), is_renewed, host),
         };
         if let Some(message) = message {
-            let remedy = match certificate.is_acme {
+            let remedy = match is_renewed {
                 _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console",
                 true => "See the routes' certificates: scpctl certificate list",
                 false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",

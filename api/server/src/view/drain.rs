@@ -17,13 +17,13 @@ pub(crate) fn drain_preview(
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
     let (mut staying_vms, mut staying_databases, mut staying_apps) = (Vec::new(), Vec::new(), Vec::new());
     for it in &staying {
-        let Some((_, unit)) = reference(state, it.unit, names) else { continue };
+        let Some((kind, unit)) = reference(state, it.unit, names) else { continue };
         let why = names.words(&it.why).to_owned();
         match it.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
-            Unit::Instance(_) => staying_apps.push(format!("app {}: {why}", unit.name)),
-            Unit::Replica(_) | Unit::Head(_) => {}
+            Unit::Instance(_) | Unit::Head(_) => staying_apps.push(format!("{kind} {}: {why}", unit.name)),
+            Unit::Replica(_) => {}
         }
     }
     let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));

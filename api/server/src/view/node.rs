@@ -107,7 +107,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
             .storage
             .volumes
             .iter()
-            .filter(|(id, it)| it.server == Some(node.id) && state.is_share_in_use(**id))
+            .filter(|(id, it)| it.server == Some(node.id) && state.needs_server(**id))
             .count() as u64,
         disks: state
             .disks_on(node.id)

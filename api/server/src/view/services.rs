@@ -1,6 +1,7 @@
 //! Counts of the services that work, and warnings about the others and about shares that fill up.
 
 use scp_cluster::probe::ShareUsage;
+use scp_model::resource::Resource;
 
 use super::{
     Names,
@@ -91,6 +92,14 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
             false => "Fix any warning about their servers, then check again: scpctl status",
         };
         out.add("services_unchecked", message, remedy);
+    }
+}
+
+pub(super) fn warn_of_balancers(failing: &[Resource], names: Names, out: &mut Warnings) {
+    for Resource { id, name, .. } in failing.iter().take(WARNINGS_EACH) {
+        let message = format!("load balancer {} has no healthy member", names.of(name, id));
+        let remedy = format!("See its members: scpctl lb show {id}");
+        out.add("load_balancer_unavailable", message.clone(), remedy).about(id).failure(message);
     }
 }
 

@@ -44,6 +44,8 @@ pub(crate) struct Seen {
     pub names: Names,
     /// The services that the caller may see, with the results of their probes.
     pub services: Vec<Checked>,
+    /// Load balancers whose members all fail their health checks.
+    pub failing_balancers: Vec<scp_model::resource::Resource>,
     /// The caller's volumes and databases that have no backup outside the servers.
     pub without_outside_backup: Vec<ResourceKey>,
     /// Nodes that are marked down although their machines are reachable, so that only `scpd` is not responding.

@@ -126,6 +126,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     app_notices::warn(state, seen.names, &mut out);
     super::runtimes::warn(state, seen.names, seen.at, &mut out);
     super::services::warn(&seen.services, seen.names, &mut out);
+    super::services::warn_of_balancers(&seen.failing_balancers, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
     super::backup_targets::warn(state, seen.at, seen.names, &mut out);
     super::vaults::warn(state, seen.at, seen.names, &mut out);

@@ -27,12 +27,10 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
     .await
 }
 
-/// Describes the instances and shares that a node still has, apart from the `staying` instances that cannot
-/// move.
+/// Describes the instances and shares that a node still has, unless only the `staying` ones are left.
 fn serving(node: &v1::Node, staying: usize) -> Option<String> {
-    let (instances, shares) =
-        (to_usize(node.app_instances).saturating_sub(staying), to_usize(node.shares_served));
-    (instances + shares > 0)
+    let (instances, shares) = (to_usize(node.app_instances), to_usize(node.shares_served));
+    (instances + shares > staying)
         .then(|| format!("{} and {} still to move", count(instances, "app instance"), count(shares, "share")))
 }
 

@@ -260,11 +260,8 @@ impl Change<'_> {
             }
             Spec::Database(database) => self.change_database(key.id, database),
             Spec::App(_) => self.change_app(key.id),
-            Spec::AppSettings(before)
-                if self.state.level >= scp_model::Level::FOURTH
-                    && !before.roots.keys().eq(self.state.app_settings().roots.keys()) =>
-            {
-                self.refresh_members(|_| true);
+            Spec::AppSettings(before) if self.state.level >= scp_model::Level::FOURTH => {
+                self.change_app_settings(before);
             }
             Spec::BackupSchedule(before) => {
                 let now = self.state.spec_of::<BackupSchedule>(key.id).cloned();

@@ -5,6 +5,7 @@ use scp_model::{
     app::settings::AppSettings,
     command::{CreateResource, MoveRouterAddress, ServeShare},
     resource::Spec,
+    site::Certificate,
 };
 
 use super::{
@@ -61,6 +62,24 @@ impl Change<'_> {
         for id in served.map(|(id, _)| *id).collect::<Vec<ResourceId>>() {
             self.state.storage.volumes.get_mut(&id).expect("the share was listed above").server = None;
             self.settle_head(id);
+        }
+    }
+
+    /// Called after the settings have changed. Another ACME directory makes all ACME certificates due, because
+    /// browsers may not trust the earlier CA, such as a staging one.
+    pub(super) fn change_app_settings(&mut self, before: &AppSettings) {
+        if !before.roots.keys().eq(self.state.app_settings().roots.keys()) {
+            self.refresh_members(|_| true);
+        }
+        let Some(acme) = &self.state.app_settings().acme else { return };
+        if before.acme.as_ref().is_some_and(|it| it.directory == acme.directory) {
+            return;
+        }
+        let ordered = self.state.each::<Certificate>().filter(|(_, it)| it.is_acme);
+        let ordered: Vec<_> = ordered.map(|(resource, it)| (resource.key(), it.clone())).collect();
+        for (key, it) in ordered {
+            let due = Certificate { is_interim: it.issued.is_some(), failure: None, ..it };
+            self.respec(key, Spec::Certificate(due));
         }
     }
 

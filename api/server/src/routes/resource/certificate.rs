@@ -91,7 +91,9 @@ pub(super) async fn replacement(
         None => before.and_then(|it| it.issued.clone()),
     };
     let is_acme = files.is_none();
-    let is_interim = is_acme && before.is_some_and(|it| !it.is_acme || it.is_interim);
+    // Keep a certificate that is not due for renewal, because CAs limit the number of duplicates.
+    let is_due = issued.as_ref().is_some_and(|it| it.renewal_at() <= call.cluster().now());
+    let is_interim = is_acme && before.is_some_and(|it| !it.is_acme || it.is_interim || is_due);
     Ok(Certificate { host: host.to_owned(), is_acme, issued, is_interim, challenge: None, failure: None })
 }
 

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use futures::future::join_all;
-use scp_cluster::requests::{GetBackendHealth, QUICK};
+use scp_cluster::requests::QUICK;
 use scp_model::{
     Kind, Name,
     label::{LabelValue, Labels},
     resource::{Of, Resource, Spec},
-    routing::{member_id, pool_name},
     site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
-    vm::VmPhase,
 };
 use scp_state::State;
 
@@ -25,6 +23,7 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     invalid::Invalid,
+    probes::balancers,
     v1::{self, NewResource, Problem},
     view,
 };
@@ -186,14 +185,7 @@ pub(crate) async fn load_balancer_health(
     let (call, mut asked) = (&call, Vec::new());
     for vm in call.state.balanced_vms(resource, balancer) {
         asked.push(async move {
-            let mut healthy = None;
-            if let Some(at) = vm.placement.filter(|_| vm.status.phase == VmPhase::Running) {
-                let request = GetBackendHealth {
-                    pool: pool_name(resource.key()),
-                    backend: member_id(resource.id, at.epoch),
-                };
-                healthy = call.cluster().call(at.node, request, QUICK).await.ok().flatten();
-            }
+            let healthy = balancers::is_healthy(call.cluster(), resource, vm, QUICK).await;
             v1::MemberHealth { vm: vm_reference(&call.state, vm.id), healthy }
         });
     }

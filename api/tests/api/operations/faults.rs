@@ -175,6 +175,10 @@ impl Baseline {
         let found = [result, "archive operation-file", "cordon", "user export", UNFINISHED];
         let expected = [count, i32::from(kind.ends_with("export")), 0, 0, 0];
         assert_eq!(found.map(|it| added(&complete, it)), expected, "{complete:?}");
+        if kind == "app_rollback" {
+            let live: Vec<_> = run.cluster.snapshot().apps().map(|it| it.status.live).collect();
+            assert_eq!(live, [Some(2)], "the newer release could start on the reverted files");
+        }
         let steps = run.passed;
         assert!(steps >= 3, "it has only {steps} steps");
         Self { request, started, before, complete, steps }

@@ -30,8 +30,6 @@ pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
     lines.extend(upgrades.map(|it| format!("upgrade to {}", it.to)));
     let releases = state.apps.statuses.values().flat_map(|it| it.releases.keys());
     lines.extend(releases.map(|number| format!("release {number}")));
-    let live = state.apps.statuses.values().filter_map(|it| it.live);
-    lines.extend(live.map(|number| format!("live {number}")));
     lines.extend((0..cluster.reboots.load(Ordering::Relaxed)).map(|_| "reboot".to_owned()));
     let upgraded =
         cluster.packages().values().filter(|it| matches!(it.phase, Phase::Installed | Phase::Kept)).count();

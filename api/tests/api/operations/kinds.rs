@@ -53,7 +53,7 @@ pub const IN_REPLICAS: [Kind; 4] = [
 ];
 pub const WORKFLOWS: [Kind; 18] = [
     ("push", "release", 1),
-    ("app_rollback", "live 2", 1),
+    ("app_rollback", "release 2", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
     ("vm_import", "VM result", 1),

@@ -46,6 +46,8 @@ impl Server {
         let binaries = env::var_os("SCP_BINARIES").and_then(|dir| std::path::absolute(dir).ok());
         let shared =
             [env::home_dir(), repository, programs, binaries, Some(runs_dir())].into_iter().flatten();
+        // Never share `/`: it would cover the server's system, and its upgrades would change this machine.
+        let shared = shared.filter(|dir| dir.parent().is_some());
         let lines: String = shared.map(|dir| format!("{}\n", dir.display())).collect();
         run::write(&own.join("shared"), &lines)
     }

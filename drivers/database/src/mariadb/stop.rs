@@ -10,6 +10,8 @@ use super::{MariaDb, client::column};
 const READ_ONLY_ATTEMPTS: u32 = 20;
 /// Number of dirty pages at which flushing before a shutdown stops. That is 16 MiB, which the shutdown itself writes quickly.
 const DIRTY_PAGES_MAX: u64 = 1_024;
+/// A shutdown without a disk request for this long has stalled. The kill that follows loses no acknowledged commit.
+const SHUTDOWN_STALLED_AFTER: Duration = Duration::from_secs(30);
 const FLUSH_POLL: Duration = Duration::from_secs(2);
 
 impl MariaDb {
@@ -25,10 +27,23 @@ impl MariaDb {
             let is_accepted = self.run(&["SHUTDOWN WAIT FOR ALL SLAVES"]).await.is_ok();
             self.is_shutting_down.store(is_accepted, Ordering::Relaxed);
         }
-        if self.is_shutting_down.load(Ordering::Relaxed) && self.site.has_ended().await {
+        if self.is_shutting_down.load(Ordering::Relaxed) && self.has_shut_down().await {
             return Ok(());
         }
         self.site.end(&[]).await
+    }
+
+    /// Waits for the shutdown while it uses the disk. MariaDB waits without a limit for a replica that is gone,
+    /// and on a busy server its idle threads wait for a processor, which looks like work.
+    async fn has_shut_down(&self) -> bool {
+        let vitals = self.site.vitals();
+        tokio::select! {
+            has_ended = self.site.has_ended() => has_ended,
+            () = vitals.until_disk_is_idle(SHUTDOWN_STALLED_AFTER) => {
+                tracing::warn!(database = %self.site.database, "an engine's shutdown has stalled, and it is killed");
+                false
+            }
+        }
     }
 
     /// Stops writes before a shutdown. Fails if commits keep waiting for a replica, because a shutdown would

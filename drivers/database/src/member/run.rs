@@ -32,6 +32,10 @@ pub(super) async fn run(
         let previous = std::mem::replace(&mut order, orders.borrow_and_update().clone());
         if let Some(run) = dormant::reason(&place, &order.role) {
             tells.engine.send_replace(None);
+            if order.role == Role::Dormant {
+                // The shutdown can be slow, and a restore meanwhile must not find the member serving.
+                tells.said.send_modify(|fact| fact.run = MemberRun::Starting);
+            }
             let is_stopped = dormant::stop(&place, member.take()).await && order.role == Role::Dormant;
             dormant::report(&order, run, &tells.said, &tells.facts);
             tokio::select! {

@@ -41,5 +41,9 @@ restart_order() {
 
 # backup_files DATABASE: on all servers.
 backup_files() { for it in ../n?/anchor; do find "/proc/$(cut -d' ' -f1 "$it")/root/var/lib/scp/backups/$(id_of "$1")" -type f 2>/dev/null; done; }
-newest_fulls() { backup_files "$1" | grep -F "$(backup_files "$1" | grep -o 'full-[0-9-]*$' | sort | tail -1)" | grep -v half; }
+# The newest full backup on its holders. The primary's server is none, but keeps the files from when it was one.
+newest_fulls() {
+    local others=(-v -e half -e "^/proc/$(cut -d' ' -f1 "../$(primary "$1")/anchor")/")
+    backup_files "$1" | grep -F "$(backup_files "$1" | grep -o 'full-[0-9-]*$' | sort | tail -1)" | grep "${others[@]}"
+}
 archived_logs() { backup_files "$1" | grep -o 'log-.*' | sort -u; }

@@ -115,7 +115,10 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
             if let Some(difference) = row.difference(&output) {
                 eprintln!("{name}.txt:{difference}");
                 differing += 1;
-                assert_ne!(output.status.code(), Some(TIMED_OUT), "the rows after it would wait as long");
+                if output.status.code() == Some(TIMED_OUT) {
+                    city.print_logs();
+                    panic!("a row has timed out, and the rows after it would wait as long");
+                }
             }
         }
     }

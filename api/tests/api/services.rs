@@ -31,6 +31,19 @@ async fn assert_begins(city: &FakeCity, expected: &str) {
     assert!(sentence.starts_with(expected), "{sentence}");
 }
 
+/// Creates the VM `web`, and reports that its guest runs.
+async fn run_vm(city: &FakeCity) {
+    let id = city.vm("web").await;
+    city.place(&id);
+    let vm: scp_model::VmId = id.parse().expect("an id");
+    let placed = city.cluster.snapshot().compute.vms[&vm].clone();
+    let (epoch, observed_generation) = (placed.placement.expect("it was placed").epoch, placed.generation);
+    apps::report(
+        city,
+        Report::Vm { vm, epoch, observed_generation, phase: VmPhase::Running, message: None, failures: 0 },
+    );
+}
+
 /// An application on the first node, with a database on the second.
 async fn shop() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
@@ -246,15 +259,7 @@ async fn an_export_names_no_server_whose_target_is_not_running() {
 #[tokio::test]
 async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
     let city = FakeCity::new().await;
-    let id = city.vm("web").await;
-    city.place(&id);
-    let vm: scp_model::VmId = id.parse().expect("an id");
-    let placed = city.cluster.snapshot().compute.vms[&vm].clone();
-    let (epoch, observed_generation) = (placed.placement.expect("it was placed").epoch, placed.generation);
-    apps::report(
-        &city,
-        Report::Vm { vm, epoch, observed_generation, phase: VmPhase::Running, message: None, failures: 0 },
-    );
+    run_vm(&city).await;
     set_probes(&city, |_| Some(Outcome::Failed("a disk is full".into())));
     *city.cluster.disk_mib_free.lock().expect("no panic") = Some(0);
     assert!(city.get("member", "/v1/vms").await.ok()["items"][0]["blocked"].is_string());
@@ -264,15 +269,7 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
 #[tokio::test]
 async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
     let city = FakeCity::risen().await;
-    let id = city.vm("web").await;
-    city.place(&id);
-    let vm: scp_model::VmId = id.parse().expect("an id");
-    let placed = city.cluster.snapshot().compute.vms[&vm].clone();
-    let (epoch, observed_generation) = (placed.placement.expect("it was placed").epoch, placed.generation);
-    apps::report(
-        &city,
-        Report::Vm { vm, epoch, observed_generation, phase: VmPhase::Running, message: None, failures: 0 },
-    );
+    run_vm(&city).await;
     let settings = json!({ "member_port": 80, "add_members": ["web"] });
     create(&city, "/v1/load-balancers", json!({ "name": "front", "protocol": "http", "settings": settings }))
         .await;

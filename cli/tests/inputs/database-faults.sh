@@ -32,7 +32,8 @@ id_of() { [ -s "$1.id" ] || scpctl db show "$1" --output json | grep -m1 '"id"' 
 mounted() { echo "/run/scp/databases/$(id_of "$1")/data"; }
 stored() { echo "/var/lib/scp/databases/$(id_of "$1")"; }
 share_server() { scpctl share show "$1" --output json | jq -er '.written_on.name // empty'; }
-break_share_server() { mount --bind /bin/false /usr/bin/ganesha.nfsd && signal KILL /run/scp/shares/*/ganesha.pid; }
+# Breaks the program that starts ganesha. Its own root file system would not show a mount over ganesha.nfsd.
+break_share_server() { mount --bind /bin/false /usr/bin/unshare && signal KILL /run/scp/shares/*/ganesha.pid; }
 signal() { kill "-$1" "$(cut -d' ' -f1 "$2")"; }
 
 # The server falls silent, and everything of its databases ends.

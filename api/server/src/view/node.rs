@@ -103,12 +103,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         database_members: members.count() as u64,
         database_primaries: primaries(state, node.id),
         app_instances: instances(state, node.id),
-        shares_served: state
-            .storage
-            .volumes
-            .iter()
-            .filter(|(id, it)| it.server == Some(node.id) && state.needs_server(**id))
-            .count() as u64,
+        shares_served: shares_served(state, node),
         disks: state
             .disks_on(node.id)
             .map(|(id, disk)| added_disk(state, node.id, id, disk, said, Names::Withheld))
@@ -131,6 +126,13 @@ fn vms(state: &State, node: &Node) -> u64 {
     let is_awaited = node.draining && node.is_up();
     let leaving = state.evictions_on(node.id).filter(|eviction| is_awaited && eviction.vm().is_some());
     (state.vms_on(node.id).count() + leaving.count()) as u64
+}
+
+/// Counts the shares that a node serves. During a drain this includes iSCSI exports, which must move too.
+fn shares_served(state: &State, node: &Node) -> u64 {
+    let served = state.storage.volumes.iter().filter(|(_, it)| it.server == Some(node.id));
+    served.filter(|(id, _)| state.is_share_in_use(**id) || node.draining && state.needs_server(**id)).count()
+        as u64
 }
 
 pub(crate) fn join_token(state: &State, token: &JoinToken) -> v1::JoinToken {

@@ -90,7 +90,7 @@ pub struct Node {
     /// Number of application instances that the node runs, or has yet to remove.
     #[serde(default)]
     pub app_instances: u64,
-    /// Number of shares and exported volumes that the node serves.
+    /// Number of shares that the node serves. During a drain, it includes exported volumes.
     #[serde(default)]
     pub shares_served: u64,
     /// The node's database engines, with their versions.

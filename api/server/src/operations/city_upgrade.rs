@@ -39,6 +39,8 @@ use crate::{
 
 /// How long the services may take to work again after a drain or an installation, unless the user's timeout is longer.
 const SERVICES_WITHIN_S: u32 = 300;
+/// Precedes each warning in a server's summary of its preparation, for example about held packages.
+const WARNING: &str = "; warning: ";
 
 pub(crate) fn admit(call: &Call) -> Result<Workflow> {
     all_are_up(call)?;
@@ -83,8 +85,19 @@ pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value> {
         }
         Server::new(run, work, left.remove(0)).await?.upgrade().boxed().await?;
     }
-    run.say("All servers have the available updates.".into());
+    run.say(conclusion(run, &request).into());
     Ok(Value::Null)
+}
+
+/// The last sentence of a successful upgrade, which claims no more than the servers have checked.
+fn conclusion(run: &Run, request: &CityUpgrade) -> &'static str {
+    if run.live.borrow().report.notes.iter().any(|it| it.contains(WARNING)) {
+        "The upgrade has ended, but updates may be missing: see the warnings above."
+    } else if request.offline {
+        "All servers have the packages in their /var/lib/scp-upgrade/packages. Other updates were not checked."
+    } else {
+        "All servers have the available updates."
+    }
 }
 
 /// Has all servers download their packages concurrently, and returns those that need an installation or a reboot.

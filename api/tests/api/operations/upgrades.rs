@@ -136,6 +136,24 @@ async fn an_upgrade_runs_alone_and_holds_the_level_until_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upgrade_claims_all_updates_only_if_apt_was_asked_and_held_nothing_back() {
+    for (offline, summary, expected) in [
+        (false, "scpd 2", "have the available updates"),
+        (true, "scpd 2", "Other updates were not checked"),
+        (false, "scpd 2; warning: apt keeps back libc6", "updates may be missing"),
+    ] {
+        let city = FakeCity::risen().await;
+        let current = Status { message: summary.into(), ..status(Phase::Current) };
+        city.cluster.packages().insert(city.cluster.node, current);
+        let started = city.post("admin", "/v1/upgrade", json!({ "offline": offline })).await.expect(202);
+        sleep(Duration::from_secs(5)).await;
+        let ended =
+            city.get("admin", &format!("/v1/operations/{}", started["id"].as_str().unwrap())).await.ok();
+        assert!(ended["report"]["notes"].to_string().contains(expected), "{ended}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_upgrade_finishes_its_server_and_starts_no_other() {
     let (city, second, path) = installing().await;
     assert_eq!(

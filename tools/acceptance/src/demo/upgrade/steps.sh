@@ -81,6 +81,9 @@ refusals() {
     umount --lazy $dir
     offer town-tool_1 && chown nobody $dir/packages/* && is_refused 'others than root' --offline
     offer
+    scpctl upgrade --yes --offline 2>&1 | grep 'has no .deb file'
+    mv /etc/apt/sources.list /srv && is_refused 'apt has no sources'
+    mv /srv/sources.list /etc/apt
     mkdir /srv/unsigned && touch /srv/unsigned/Packages
     echo 'deb copy:/srv/unsigned ./' >$list && is_refused 'does not have a Release file'
     # Only the proxy can answer for this name.

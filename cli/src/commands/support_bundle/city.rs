@@ -87,7 +87,7 @@ pub async fn connect(app: &App, deadline: Duration) -> Result<Client> {
         };
         return Err(CliError::new(Exit::Denied, "forbidden", "a support bundle needs an administrator")
             .because(why)
-            .remedy("as an administrator, or as root on a server: scpctl support-bundle"));
+            .remedy("as an administrator, or as root on a server: scpctl support-bundle --socket /run/scp/scpd.sock"));
     }
     Ok(client)
 }
@@ -139,6 +139,15 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     Ok(events)
 }
 
+/// Removes the text of a warning about an undelivered alert. By default an alert is named after its mail
+/// address, and the relay's reply repeats the recipient.
+fn omit_recipient(warning: &mut v1::Warning) {
+    if warning.code == "alert_undelivered" {
+        warning.message = format!("alerts are not delivered to {}", redact::MARK);
+        warning.remedy = None;
+    }
+}
+
 async fn all<T, Page>(page: impl FnMut(v1::ListQuery) -> Page) -> client::Result<Vec<T>>
 where
     Page: Future<Output = client::Result<v1::List<T>>>,
@@ -171,6 +180,10 @@ impl<'a> ApiReader<'a> {
     /// Collects the city's status and each server's list of block devices. The status shows which servers cannot be queried.
     async fn status_and_devices(self) -> Vec<Item> {
         let status = within(self.deadline, async { Ok(self.client.status().await?) }).await;
+        let status = status.map(|mut it| {
+            it.warnings.iter_mut().for_each(omit_recipient);
+            it
+        });
         let devices = status.iter().flat_map(|status| &status.nodes).map(|node| async move {
             let name = format!("devices-{}", node.name);
             if node.phase == v1::NodePhase::Down || node.answers == Some(false) {
@@ -234,6 +247,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_undelivered_alert_names_no_recipient() {
+        let mut warning: v1::Warning = serde_json::from_value(json!({
+            "code": "alert_undelivered",
+            "message": "alerts are not delivered to silva-town.example: 550 user silva unknown",
+            "remedy": "scpctl alert test silva-town.example",
+        }))
+        .unwrap();
+        omit_recipient(&mut warning);
+        let text = json_item(String::new(), STATUS, &Ok(json!({ "warnings": [warning] }))).content.unwrap();
+        assert!(text.contains("alerts are not delivered") && !text.contains("silva"), "{text}");
+    }
 
     #[test]
     fn only_listed_strings_are_kept() {

@@ -43,6 +43,8 @@ const TENANT_WORDS: &[&str] = &[
     "import",
     "restore",
     "mail",
+    "relay",
+    "alert",
     "share",
     "operation",
 ];
@@ -210,6 +212,7 @@ mod tests {
             "bad file -----BEGIN PRIVATE KEY----- hunter2",
             "first line\nhunter2",
             "database shop is down: Key (name)=(hunter2) exists",
+            "the relay refused: 550 user hunter2 unknown",
             "the import failed near 'hunter2'",
         ] {
             let redacted = message(text);

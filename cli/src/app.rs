@@ -41,6 +41,15 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Deadline of slow requests, which leaves time to format a large hard disk.
 const SLOW_DEADLINE: Duration = Duration::from_secs(120);
 
+/// The remedy for a missing or expired token. Root on a server needs no login, and may have forgotten the password.
+fn login_remedy(context: &str) -> String {
+    let login = format!("scpctl login --context {context}");
+    match rustix::process::geteuid().is_root() && Path::new(SOCKET_PATH).exists() {
+        true => format!("to act as this server's root, add --socket {SOCKET_PATH}. Or log in: {login}"),
+        false => login,
+    }
+}
+
 /// How the client connects to a node.
 enum Door {
     Socket(PathBuf),
@@ -236,7 +245,7 @@ impl App {
             }
             None => {
                 Err(CliError::new(Exit::Denied, "not_logged_in", format!("you are not logged in to {name}"))
-                    .remedy(format!("scpctl login --context {name}")))
+                    .remedy(login_remedy(name)))
             }
         }
     }
@@ -255,7 +264,7 @@ impl App {
             format!("the token of {user} in {name} has expired"),
         )
         .because(format!("it was valid until {text}"))
-        .remedy(format!("scpctl login --context {name}")))
+        .remedy(login_remedy(name)))
     }
 
     /// A spinner that shows progress, or a plain line if the output is not a terminal.
@@ -309,7 +318,7 @@ impl App {
 }
 
 /// Reads an environment variable that overrides a setting of the saved context; `None` if it is empty.
-fn of_environment(name: &str) -> Option<String> {
+pub(crate) fn of_environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 

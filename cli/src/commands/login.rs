@@ -163,15 +163,24 @@ pub async fn log_out(app: &App) -> Result<()> {
     let mut store = app.store()?;
     let found = store.find(app.global.context.as_deref())?;
     let (name, mut context) = found.map(|(name, it)| (name.to_owned(), it.clone())).unwrap_or_default();
+    if crate::app::of_environment("SCP_TOKEN").is_some() {
+        app.out.note(
+            "warning: the token in SCP_TOKEN stays valid. To revoke it, find its name: scpctl token list",
+        );
+    }
     let Some(token) = context.token.take() else {
-        app.out.talk("You are not logged in.");
+        app.out.talk("There is no saved login.");
         return Ok(());
     };
     let client = client(&context, Some(&name))?.with_deadline(app.deadline()).with_token(&token);
-    client
-        .logout()
-        .await
-        .or_else(|error| if error.code() == "token_refused" { Ok(()) } else { Err(error) })?;
+    match client.logout().await {
+        Err(error) if error.code() != "token_refused" => {
+            return Err(CliError::from(error)
+                .because("the token is still saved here, and may still be valid")
+                .remedy(format!("when the city answers, repeat: scpctl logout --context {name}")));
+        }
+        _ => {}
+    }
     context.token_expires_at = None;
     store.update(&name, context)?;
     app.out.talk(format!("Logged out of {name}."));

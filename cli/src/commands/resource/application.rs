@@ -107,8 +107,8 @@ pub enum Command {
         #[arg(long, value_name = "DOMAIN", requires = "browsers")]
         domain: Vec<String>,
     },
-    /// Show the city's settings for applications, or change them; an empty value removes one
-    Settings(Box<settings::Args>),
+    /// Show the city's settings for applications, or change them
+    Settings(Box<settings::Command>),
     /// The languages that applications can be written in
     #[command(subcommand, visible_alias = "runtimes")]
     Runtime(runtime::RuntimeCommand),

@@ -6,5 +6,5 @@ export interface SettingsProps {
   now: Api["AppSettings"];
 }
 
-export const APP_SETTINGS = ["app", "settings"];
+export const APP_SETTINGS = ["app", "settings", "set"];
 export const saveSettings = (body: Api["AppSettingsChange"]) => send("PATCH", "/v1/app-settings", body);

@@ -8,7 +8,26 @@ use super::super::certificate::{self, Files, PEM_BYTES_MAX};
 use crate::{app::App, error::Result, files, output::fields, quantity};
 
 #[derive(Debug, clap::Args)]
-pub struct Args {
+#[command(args_conflicts_with_subcommands = true, mut_args = |arg| arg.hide(true))]
+pub struct Command {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    // Release 0.3 has no verbs, so the options also work without `set`.
+    #[command(flatten)]
+    values: Args,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Show the settings
+    #[command(visible_aliases = ["get", "info"])]
+    Show,
+    /// Change the given settings; an empty value removes one
+    Set(Box<Args>),
+}
+
+#[derive(Debug, clap::Args)]
+struct Args {
     /// Each application has a host name below it; --certificate and --key are for *.DOMAIN
     #[arg(long)]
     domain: Option<String>,
@@ -85,7 +104,11 @@ pub struct Args {
     registry: Vec<(String, String)>,
 }
 
-pub async fn run(args: &Args, app: &App) -> Result<()> {
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let args = match &command.verb {
+        Some(Verb::Set(values)) => values.as_ref(),
+        Some(Verb::Show) | None => &command.values,
+    };
     let read = |path: &str| files::text(Path::new(path), PEM_BYTES_MAX);
     let change = AppSettingsChange {
         domain: args.domain.clone(),

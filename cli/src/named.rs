@@ -64,8 +64,10 @@ fn wrong(text: &str) -> Option<String> {
             let Some(found) = found else {
                 return Some(format!("{} has no option {core}", command.get_name()));
             };
-            if found.get_action().takes_values() && value.is_none() && !ends {
-                words.next();
+            // A full stop after an option's value ends the command.
+            let has_value = found.get_action().takes_values() && value.is_none() && !ends;
+            if has_value && words.next().is_some_and(|it| it.ends_with('.') && !it.starts_with('.')) {
+                return None;
             }
         } else if let Some(sub) = command.find_subcommand(core) {
             command = sub;

@@ -108,8 +108,10 @@ async function filterAudit(admin) {
   await admin.main.getByLabel("Object").fill("counter");
   await admin.page.keyboard.press("Enter");
   await admin.settle();
-  await admin.main.getByText("create vm counter").first().waitFor();
-  assert.doesNotMatch(await admin.main.innerText(), /create user/);
+  // The creation can be on an older page, because each read of the VM's console log is an entry too.
+  const rows = admin.main.locator("tbody tr");
+  await rows.filter({ hasText: "vm counter" }).first().waitFor();
+  assert.deepEqual(await rows.filter({ hasNotText: "counter" }).allInnerTexts(), []);
   assert.doesNotMatch(await shell("scpctl audit list --object counter"), /create user/);
 }
 

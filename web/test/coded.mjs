@@ -36,7 +36,7 @@ const runs = (text) =>
     .split(/\{[^}]*\}|[.:;,] |[()]|\.$/)
     .map((it) => it.trim())
     .filter((it) => it.split(" ").length >= 4 && !/^(scpctl|echo|apt)|(^| )-/.test(it));
-const sources = unquote(["api", "control", "drivers", "formats", "node"].flatMap(rustIn).join(""));
+const sources = unquote(["api", "control", "drivers", "formats", "mesh", "node", "raft"].flatMap(rustIn).join(""));
 /** The code chooses their first or last words. */
 const ASSEMBLED =
   /^(ahead of|behind) the city's|^A new push|^% of its|^is to be|^1 damaged|^it looks like|^in an LDAP|^the file is not|^the \w+ exited with/;

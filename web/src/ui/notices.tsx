@@ -80,7 +80,7 @@ export function Problem({ error }: { error: ApiError }) {
           <code>{it.field}</code>: <FieldFault {...it} />
         </p>
       ))}
-      {reason && (
+      {reason && (needsSummary(detail) || !detail.endsWith(reason)) && (
         <p>
           <Said text={reason} />
         </p>

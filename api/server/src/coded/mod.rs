@@ -114,6 +114,16 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_quorum_and_its_cause_have_codes() {
+        let why = "the leader 7f3a did not answer within 3000 ms";
+        let error = scp_cluster::ClusterError::NoQuorum { why: why.into() }.to_string();
+        let found = coded(&error);
+        assert_eq!(found[&error]["code"], "city_has_no_quorum_why");
+        assert_eq!(found[why]["code"], "the_leader");
+        assert_eq!(found["7f3a did not answer within 3000 ms"]["code"], "node_did_not_answer_within_ms");
+    }
+
+    #[test]
     fn a_message_of_the_catalogue_keeps_its_code() {
         let message = scp_model::message::target_full("nas", "δίσκος: no space, 0 bytes");
         assert_eq!(coded(&message.english())[message.english()], json!(message));

@@ -21,7 +21,7 @@ use anyhow::{Context, Result};
 use crate::{Outsider, Servers, output};
 
 const ADDRESS: &str = "10.77.0.250";
-/// The mirror's URL, for `scpctl app settings --registry debian=URL`.
+/// The mirror's URL, for `scpctl app settings set --registry debian=URL`.
 pub const URL: &str = "http://10.77.0.250/debian";
 /// Each directory of the mirror, and the label of the archive behind it.
 const ARCHIVES: [(&str, &str); 4] = [

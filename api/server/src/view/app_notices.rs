@@ -119,10 +119,10 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         out.add_coded(
             "route_certificate",
             &message,
-            "Order it again: scpctl app settings --acme-wildcard --wait",
+            "Order it again: scpctl app settings set --acme-wildcard --wait",
         );
     } else if let Some(message) = expiry(state.time, settings.wildcard.as_ref(), order.is_some(), &host) {
-        out.add("route_certificate", message, "Upload a new one: scpctl app settings --help");
+        out.add("route_certificate", message, "Upload a new one: scpctl app settings set --help");
     }
 }
 

@@ -234,7 +234,7 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
         }
         Some(_) => return,
     };
-    let remedy = "Let the servers reach a Debian mirror, or name one: scpctl app settings --registry debian=URL. Without \
+    let remedy = "Let the servers reach a Debian mirror, or name one: scpctl app settings set --registry debian=URL. Without \
         one, build it on another machine: scpctl app runtime build --help";
     out.add_coded("runtime_build", &message, remedy).about(root);
 }

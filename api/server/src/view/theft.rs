@@ -117,7 +117,7 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
         step(
             "relay_and_mirrors",
             format!("the logins of {urls}"),
-            "Change them there, then: scpctl app settings --help",
+            "Change them there, then: scpctl app settings set --help",
         )
     }));
     let alerts = listed(state.resources_of(Kind::Alert).map(|it| name(state, it)));

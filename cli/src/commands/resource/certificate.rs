@@ -212,7 +212,7 @@ pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
         None => Ok(found),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", found.domain))
             .because(why)
-            .remedy("correct the cause, then: scpctl app settings --acme-wildcard --wait")),
+            .remedy("correct the cause, then: scpctl app settings set --acme-wildcard --wait")),
     }
 }
 

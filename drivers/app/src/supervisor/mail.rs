@@ -30,7 +30,7 @@ const QUEUE_WITHIN_S: u32 = 15;
 /// Replication timeout: long enough for `scpd` to give up on one node, and try the next.
 const REPLICATED_WITHIN: Duration = Duration::from_secs(15);
 const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
-    scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
+    scpctl app settings set --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
 
 pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
     let mails = Arc::new(Semaphore::new(MAILS_MAX));

@@ -152,7 +152,7 @@ impl AcmeOrders {
     }
 
     async fn by_dns(&self, acme: &Acme, account: &Account, host: &str) -> Result<Issued> {
-        let server = acme.dns.as_ref().context("no DNS server is set: scpctl app settings --help")?;
+        let server = acme.dns.as_ref().context("no DNS server is set: scpctl app settings set --help")?;
         let server = DnsUpdates { key: self.opened(&server.key).await?, ..server.clone() };
         inspected(&account.obtain_by_dns(host, &server).await?)
     }
@@ -179,7 +179,7 @@ impl AcmeOrders {
         let owner = acme.owner_of(host);
         let is_assigned = project.is_none() || owner == project;
         let refusal = format!(
-            "{host} is not assigned to this project; an administrator assigns it: scpctl app settings --acme-name {host}=PROJECT"
+            "{host} is not assigned to this project; an administrator assigns it: scpctl app settings set --acme-name {host}=PROJECT"
         );
         ensure!(is_assigned || owner.is_none() && acme.external_account.is_none(), refusal);
         let account = self.account(acme).await?;

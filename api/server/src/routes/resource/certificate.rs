@@ -24,7 +24,7 @@ use crate::{
 };
 
 pub(super) const NEEDS_FILES: &str =
-    "are needed, because the city has no ACME; an administrator sets it: scpctl app settings --help";
+    "are needed, because the city has no ACME; an administrator sets it: scpctl app settings set --help";
 
 impl Served for Certificate {
     type View = v1::Certificate;

@@ -320,10 +320,14 @@ impl State {
         if self.level < Level::RESOURCES || self.residency.holdings.contains_key(&(node, holding)) {
             return;
         }
-        // Handle a VM that was deleted before the city recorded holdings, and that its node has yet to
-        // remove.
         let deleted = || match holding {
+            // The VM was deleted before the city recorded holdings, and its node has yet to remove it.
             Holding::Unit(Unit::Vm(vm)) => Some((None, Name::new(vm.to_string()).ok()?)),
+            // The volume was deleted while this backup ran. Its earlier backups on other nodes name its owner.
+            Holding::VolumeBackup(_) if self.level >= Level::FOURTH => {
+                let held = self.nodes.keys().find_map(|at| self.residency.holdings.get(&(*at, holding)))?;
+                Some((held.project, held.name.clone()))
+            }
             _ => None,
         };
         let Some((project, name)) = self.owner_of(holding).or_else(deleted) else { return };

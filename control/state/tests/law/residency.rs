@@ -9,7 +9,9 @@ use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 use scp_model::{
     Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Subject, Unit, VmId,
     backup::BackupSchedule,
+    holding::Holding,
     image::Visibility,
+    outside::CopyPlace,
     residency::{Data, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
     volume::Volume,
@@ -282,10 +284,16 @@ fn broken(before: &State, after: &State) -> Option<String> {
 }
 
 /// The id of the object that `create KIND NAME …` creates.
-fn created_id(world: &mut World, line: &str) -> String {
+fn created_id(line: &str) -> ResourceId {
     let mut words = line.split_whitespace().skip(1);
     let (kind, name) = (words.next().expect("a kind"), words.next().expect("a name"));
-    ResourceId::from_u128(world.number(kind, name)).to_string()
+    ResourceId::from_u128(World::new().number(kind, name))
+}
+
+/// Whether an object is still being removed from a node, or a schedule lists its backups.
+fn has_remains(state: &State, id: ResourceId) -> bool {
+    state.evictions.values().any(|it| it.unit.subject().id() == id.to_string())
+        || state.each::<BackupSchedule>().any(|(_, schedule)| schedule.volumes.contains_key(&id))
 }
 
 /// The initial city of every generated history.
@@ -299,10 +307,9 @@ static FOUNDED: LazyLock<World> = LazyLock::new(|| {
 fn play(lines: &[String], is_blind: bool) -> Option<String> {
     let mut world = FOUNDED.clone();
     for line in lines.iter().flat_map(|line| line.lines()) {
-        // Skip creating an object while a deleted one of the same name is still being removed, because
-        // scripts derive ids from names and both would have the same id.
-        let is_leaving = |id: &str| world.state.evictions.values().any(|it| it.unit.subject().id() == id);
-        if line.trim().starts_with("create ") && is_leaving(&created_id(&mut World::new(), line)) {
+        // Skip creating an object while a deleted one of the same name still has data, because scripts derive
+        // ids from names and both would have the same id.
+        if line.trim().starts_with("create ") && has_remains(&world.state, created_id(line)) {
             continue;
         }
         let before = world.state.clone();
@@ -326,6 +333,31 @@ proptest! {
     fn no_state_holds_a_byte_where_its_policy_forbids_it(lines in prop::collection::vec(line(), 1..50)) {
         prop_assert_eq!(play(&lines, false), None);
     }
+}
+
+#[test]
+fn a_backup_that_ends_after_the_deletion_of_its_volume_is_listed() {
+    let mut world = World::new();
+    world.run(
+        "init protocol=4
+        token t
+        admit b token=t protocol=4
+        raise-level
+        create volume archive
+        create backup_schedule nightly
+        change backup_schedule nightly saved=archive on=a
+        delete volume archive
+        change backup_schedule nightly saved=archive on=b",
+    );
+    let (node, volume) = (world.node("b"), created_id("create volume archive"));
+    assert_eq!(world.state.level, Level::FOURTH);
+    assert!(world.state.spec_of::<Volume>(volume).is_none());
+    let held = world.state.holdings_on(node).find(|(it, _)| *it == Holding::VolumeBackup(volume));
+    assert_eq!(held.map(|(_, held)| held.name.as_str()), Some("archive"));
+
+    world.run("delete backup_schedule nightly");
+    let places: Vec<_> = world.state.outside_copies().map(|(_, copy)| &copy.place).collect();
+    assert!(matches!(places[..], [CopyPlace::Folder { node: at, .. }] if *at == node), "{places:?}");
 }
 
 /// Seeds a bug: the state machine ignores the projects' data rules while it applies a command.

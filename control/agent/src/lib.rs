@@ -144,6 +144,12 @@ impl Agent {
         Self { me, world: world::World::default(), memory: memory::Memory::new(me), is_shutting_down: false }
     }
 
+    /// Records that a full observation starts. Events and ops that update a VM until it ends take precedence over it.
+    /// Otherwise a slow observation would report a VM that has just stopped as stopping again.
+    pub fn begin_observation(&mut self) {
+        self.world.begin_observation();
+    }
+
     /// Records a full observation of the node (`Driver::observe`). Nothing is planned before the first call,
     /// because an unobserved node is not known to be empty.
     pub fn observed(&mut self, facts: Vec<Fact>) {

@@ -23,6 +23,8 @@ pub(crate) struct World {
     pub(crate) observations: u64,
     /// Observed VMs, by id and epoch. A VM has two entries only if the driver still has it from an earlier placement too.
     pub(crate) vms: BTreeMap<(VmId, Epoch), VmFact>,
+    /// VMs that an event or an op has updated since the running observation began; `None` if none is running.
+    updated_vms: Option<BTreeSet<(VmId, Epoch)>>,
     pub(crate) replicas: BTreeMap<(ResourceId, Epoch), ReplicaFact>,
     pub(crate) heads: BTreeMap<(ResourceId, Epoch), HeadFact>,
     pub(crate) members: BTreeMap<(ResourceId, Epoch), MemberFact>,
@@ -57,11 +59,16 @@ struct Removed {
 }
 
 impl World {
-    /// Records a complete observation.
+    pub(crate) fn begin_observation(&mut self) {
+        self.updated_vms = Some(BTreeSet::new());
+    }
+
+    /// Records a complete observation, except for the VMs that were updated while it ran.
     pub(crate) fn observe(&mut self, facts: Vec<Fact>) {
         self.complete = true;
         self.observations += 1;
-        self.vms.clear();
+        let updated = self.updated_vms.take().unwrap_or_default();
+        self.vms.retain(|key, _| updated.contains(key));
         self.replicas.clear();
         self.heads.clear();
         self.members.clear();
@@ -74,6 +81,7 @@ impl World {
         self.orphans.clear();
         for fact in facts {
             match fact {
+                Fact::Vm(fact) if updated.contains(&(fact.vm, fact.epoch)) => {}
                 Fact::Vm(fact) => {
                     self.vms.insert((fact.vm, fact.epoch), fact);
                 }
@@ -183,6 +191,9 @@ impl World {
             }
             Fact::UnitGone { unit } => self.forget(unit, Epoch(u64::MAX)),
             Fact::Vm(fact) => {
+                if let Some(updated) = &mut self.updated_vms {
+                    updated.insert((fact.vm, fact.epoch));
+                }
                 self.vms.insert((fact.vm, fact.epoch), fact);
             }
             Fact::VmGone { vm } => self.forget(Unit::Vm(vm), Epoch(u64::MAX)),

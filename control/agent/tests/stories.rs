@@ -10,6 +10,7 @@
 //! crash web | shut web | pause web        the guest exits; the engine reports it
 //! noted web                               its driver has noted a reboot, and the guest still runs
 //! lose web | lose cirros | orphan win95   somebody tampers with the server
+//! begin-look | end-look                   a slow observation reads the server | reaches the agent
 //! restart                                 the process restarts, and observes
 //! power-cut                               the server restarts
 //! behind | caught-up                      whether the local state is up to date
@@ -53,6 +54,8 @@ struct Story {
     server: Server,
     under_way: Vec<Op>,
     behind: Option<State>,
+    /// Result of an observation that has not reached the agent yet.
+    observation: Vec<Fact>,
     /// Start of the script. Timestamps are printed as milliseconds since then.
     began: Timestamp,
 }
@@ -75,7 +78,7 @@ impl Story {
         agent.observed(Vec::new());
         let server = Server { now: town.now, ..Server::default() };
         let began = town.now;
-        Self { town, agent, server, under_way: Vec::new(), behind: None, began }
+        Self { town, agent, server, under_way: Vec::new(), behind: None, observation: Vec::new(), began }
     }
 
     fn line(&mut self, line: &str) -> String {
@@ -86,6 +89,11 @@ impl Story {
             ["run"] => return self.run(),
             ["here"] => return self.here(),
             ["look"] => self.agent.observed(self.server.observe()),
+            ["begin-look"] => {
+                self.agent.begin_observation();
+                self.observation = self.server.observe();
+            }
+            ["end-look"] => self.agent.observed(std::mem::take(&mut self.observation)),
             ["state"] => return self.state(),
             ["done"] => self.done(),
             ["done-but-fails"] => {

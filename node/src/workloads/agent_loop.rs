@@ -64,7 +64,7 @@ impl AgentLoop {
         let mut running = JoinSet::new();
         let mut reporting = false;
         let mut observing = true;
-        self.observe(&mut running);
+        self.observe(&mut agent, &mut running);
         let mut observe_at = Instant::now() + OBSERVE_INTERVAL;
         let mut wake_at: Option<Timestamp> = None;
         let mut planned = self.proposer.published.state();
@@ -85,7 +85,7 @@ impl AgentLoop {
                 Ok(()) = stage.changed() => waits.clear(),
                 Some(fact) = next_event(&mut events) => agent.noticed(fact),
                 () = tokio::time::sleep_until(observe_at), if !observing => {
-                    self.observe(&mut running);
+                    self.observe(&mut agent, &mut running);
                     observing = true;
                     observe_at = Instant::now() + OBSERVE_INTERVAL;
                 }
@@ -151,7 +151,8 @@ impl AgentLoop {
         }
     }
 
-    fn observe(&self, running: &mut JoinSet<Done>) {
+    fn observe(&self, agent: &mut Agent, running: &mut JoinSet<Done>) {
+        agent.begin_observation();
         let driver = self.driver.clone();
         running.spawn(async move { Done::Observed(driver.observe().await) });
     }

@@ -1,6 +1,6 @@
 //! Makes a new database from the backups of another one, as it was at a moment. Files come from whichever servers have them.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::Duration};
 
 use scp_model::{
     ResourceId, Timestamp,
@@ -11,11 +11,14 @@ use scp_model::{
     },
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio::net::UnixStream;
+use tokio::{
+    net::UnixStream,
+    time::{sleep, timeout},
+};
 
 use super::{
     Vaults,
-    catalog::{Catalog, Plan, Refusal, file_of},
+    catalog::{Catalog, Plan, Refusal, file_of, time_of},
     keep::now,
     remote::{Kept, union},
     sealed::DAMAGED,
@@ -28,6 +31,9 @@ use crate::{
 
 /// Time within which the next log is archived, unless something is wrong.
 const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
+/// How long a restore of the latest state waits for the primary's open log. It is below the API's timeout for the check.
+const OPEN_LOG_WAIT: Duration = Duration::from_secs(8);
+const OPEN_LOG_POLL: Duration = Duration::from_millis(250);
 
 /// Restores from a backup. The engine starts with the source database's passwords, and sets the new one
 /// itself. `logs` is a directory that it sees as `/data/restore`.
@@ -93,16 +99,29 @@ pub(super) fn text(at: Timestamp) -> String {
 }
 
 /// Returns why a restore is impossible, judging by the names of the backup files alone. This is checked
-/// before the new database is created.
+/// before the new database is created. For a restore of the latest state, the primary archives its log first.
 pub(crate) async fn restore_obstacle(
     vaults: &Vaults,
     of: ResourceId,
     period: Period,
     to: Option<Timestamp>,
 ) -> Option<String> {
+    if to.is_none() && period.until.is_none() {
+        // The primary may be lost or hung. The restore then ends at the last archived moment.
+        let _ = timeout(OPEN_LOG_WAIT, archive_open_log(vaults, of)).await;
+    }
     let catalog = vaults.complete_catalog(of).await?.within(period);
     let (why, nearest) = explain(to, &catalog, catalog.plan(to).err()?).ok()?;
     Some(format!("{why}. Restore the nearest moment: scpctl db restore {of} --to {nearest}"))
+}
+
+/// Returns when everything that the database has committed so far is archived.
+async fn archive_open_log(vaults: &Vaults, of: ResourceId) {
+    let asked_at = now();
+    vaults.request_archive(of).await;
+    while union(&vaults.found(of).await).checkpoints().next_back().map(time_of) < Some(asked_at) {
+        sleep(OPEN_LOG_POLL).await;
+    }
 }
 
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {

@@ -263,7 +263,8 @@ impl Cities {
         let state = self.state().ok_or_else(|| internal("this node is starting"))?;
         let key = ResourceKey { kind: Kind::Treaty, id: question.treaty };
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(question.treaty));
-        let (resource, treaty) = known.ok_or_else(|| internal("the treaty is gone"))?;
+        let deleted = || ClusterError::NotFound { why: "the treaty was deleted during this request".into() };
+        let (resource, treaty) = known.ok_or_else(deleted)?;
         let unreachable = |why| ClusterError::CityUnreachable { city: resource.name.clone(), why };
         let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &outgoing)).await;
         let answer = asked.unwrap_or_else(|_| Err("no answer in time".into()));

@@ -62,6 +62,8 @@ const WRITE_MS: u64 = 10_000;
 /// Long enough for all servers to know of a resumed treaty, and too short for a link to time out.
 const SPREAD_MS: u64 = 2_000;
 const REPEAT_AFTER_MS: u64 = 500;
+/// How long the pull of an image waits for the other city. A city that has deleted its treaty does not answer at all.
+const PULL_OUTAGE_MS: u64 = 14 * 60_000;
 
 /// A city, and one of its hosts.
 type Server = (usize, usize);
@@ -380,8 +382,12 @@ impl Federation {
     }
 
     fn settle(&mut self) -> Result<(), Violation> {
+        // Each request has its own deadline, which `poll` checks.
+        while !self.pending.is_empty() {
+            self.tick()?;
+        }
         let end_us = self.now_us() + self.cities[0].options.liveness_ms * 1000;
-        while !(self.pending.is_empty() && self.cities.iter_mut().all(SimulatedCity::is_settled)) {
+        while !self.cities.iter_mut().all(SimulatedCity::is_settled) {
             if self.now_us() > end_us {
                 let standing = self.cities.each_ref().map(SimulatedCity::standing);
                 return Err(Violation(format!("the cities do not settle; {standing:?}")));
@@ -405,7 +411,8 @@ impl Federation {
     fn poll(&mut self, pending: &mut Pending) -> Result<Option<Reply>, Violation> {
         let Pending { server: (city, at), order, asked_us, reply } = pending;
         let asked = || format!("{} {}, asked at {} ms", order.method, order.path, *asked_us / 1000);
-        let is_overdue = self.now_us() > *asked_us + self.cities[0].options.liveness_ms * 1000;
+        let outage_ms = if order.is_pull() { PULL_OUTAGE_MS } else { 0 };
+        let is_overdue = self.now_us() > *asked_us + (self.cities[0].options.liveness_ms + outage_ms) * 1000;
         let reply = match reply.try_recv() {
             Ok(reply) => reply,
             Err(TryRecvError::Closed) => Reply { is_ok: false, text: "the server is off".into() },

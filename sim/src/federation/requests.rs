@@ -142,6 +142,10 @@ impl Order {
         Self { flow: Some(flow), ..Self::new(Method::PUT, path, "") }
     }
 
+    pub fn is_pull(&self) -> bool {
+        self.method == Method::PUT && self.flow.is_some()
+    }
+
     pub fn draw_offer(rng: &mut SplitMix, city: &str) -> Self {
         let surely = *rng.pick(&QUESTIONS);
         let named: Vec<_> = QUESTIONS.into_iter().filter(|it| *it == surely || rng.chance(600)).collect();

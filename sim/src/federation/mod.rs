@@ -62,7 +62,7 @@ const WRITE_MS: u64 = 10_000;
 /// Long enough for all servers to know of a resumed treaty, and too short for a link to time out.
 const SPREAD_MS: u64 = 2_000;
 const REPEAT_AFTER_MS: u64 = 500;
-/// How long the pull of an image waits for the other city. A city that has deleted its treaty does not answer at all.
+/// How long the pull of an image waits for the other city. A city that has deleted its treaty counts as unreachable.
 const PULL_OUTAGE_MS: u64 = 14 * 60_000;
 
 /// A city, and one of its hosts.

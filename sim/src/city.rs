@@ -19,7 +19,7 @@ pub(crate) use self::founding::ABROAD;
 use std::path::{Path, PathBuf};
 
 use scp_api::cluster::ClusterError;
-use scp_model::{Command, NodeId};
+use scp_model::{Command, NodeId, RequestId};
 
 use crate::{
     checks::{self, Checks, Violation},
@@ -387,11 +387,11 @@ impl SimulatedCity {
 
     /// Gets a command applied through one host, bypassing the clients. Used for setup.
     fn ask(&mut self, at: usize, command: Command) -> Result<(), Violation> {
-        let mut outcome = self.ask_once(at, command.clone())?;
-        // The simulator's small log segments allow so few bytes in flight that one round of the scheduler can use them all.
-        if matches!(&outcome, Outcome::Failed(why) if *why == ClusterError::Overloaded.to_string()) {
+        let request = request_id(&mut self.rng);
+        let mut outcome = self.ask_once(at, request, command.clone())?;
+        if matches!(&outcome, Outcome::Failed(why) if self.is_worth_a_retry(why)) {
             (0..1_000_000 / WINDOW_US).try_for_each(|_| self.tick())?;
-            outcome = self.ask_once(at, command.clone())?;
+            outcome = self.ask_once(at, request, command.clone())?;
         }
         match outcome {
             Outcome::Answered(answer) if answer.result.is_ok() => Ok(()),
@@ -399,8 +399,15 @@ impl SimulatedCity {
         }
     }
 
-    fn ask_once(&mut self, at: usize, command: Command) -> Result<Outcome, Violation> {
-        let request = request_id(&mut self.rng);
+    /// Whether a healed city can fail a command with this error. The simulator's small log segments allow so few bytes in
+    /// flight that one round of the scheduler can use them all, and a lossy link can lose a message of every attempt.
+    fn is_worth_a_retry(&self, error: &str) -> bool {
+        let no_quorum = ClusterError::NoQuorum { why: String::new() }.to_string();
+        error == ClusterError::Overloaded.to_string()
+            || (self.options.link.loss_permille > 0 && error.starts_with(&no_quorum))
+    }
+
+    fn ask_once(&mut self, at: usize, request: RequestId, command: Command) -> Result<Outcome, Violation> {
         let task = Task { client: 0, request, what: What::Write(command) };
         let host = &self.hosts[at];
         let asked = host.asked().ok_or_else(|| Violation("the founder is not running".into()))?;

@@ -55,8 +55,8 @@ struct Member {
     is_running: bool,
     /// In runs with data faults, the engine stays stopped until the member has verified that its data is current.
     is_engine_stopped: bool,
-    /// The member was the primary when its database went to the trash, and has had no other role since.
-    is_dormant_primary: bool,
+    /// The member was the primary until it halted or its database went to the trash, and has not been a replica since.
+    was_primary: bool,
     disk: Disk,
     backup: Disk,
     /// The member's disk before it was damaged, retained until it has all rows again.
@@ -87,7 +87,7 @@ impl Member {
             order: order.clone(),
             is_running: true,
             is_engine_stopped: false,
-            is_dormant_primary: false,
+            was_primary: false,
             disk: Disk::default(),
             backup: Disk::default(),
             undamaged: None,
@@ -120,7 +120,7 @@ impl Databases {
     }
 
     /// Checks the confirmed (synchronous) replicas, from which the next primary is chosen. At least one must have every
-    /// acknowledged row; right after a new primary is chosen, all must. Returns the violation, if any.
+    /// acknowledged row; right after another member becomes the primary, all must. Returns the violation, if any.
     pub fn misjudged(&self, database: ResourceId, status: &DatabaseStatus) -> Option<String> {
         let things = self.things();
         // A member with the last row also has all earlier rows.
@@ -129,7 +129,7 @@ impl Databases {
         let lacks =
             |node: &NodeId| member(*node).is_none_or(|it| it.assumed().rows.binary_search(last).is_err());
         let laggard = status.confirmed().find(lacks)?;
-        let is_newly_chosen = |chosen: &Member| !chosen.assumed().is_primary && !chosen.is_dormant_primary;
+        let is_newly_chosen = |chosen: &Member| !chosen.assumed().is_primary && !chosen.was_primary;
         if status.primary.and_then(member).is_some_and(is_newly_chosen) {
             return Some(format!(
                 "a member is confirmed without row {last}: database {database} on {laggard}"
@@ -226,7 +226,7 @@ impl Things {
     fn look(&mut self, key: Key) -> Option<Fact> {
         let member = self.members.get_mut(&key)?;
         let order = member.order.clone();
-        member.is_dormant_primary &= matches!(order.role, Role::Dormant | Role::Primary { .. });
+        member.was_primary &= !matches!(order.role, Role::Replica { .. });
         let run = match (member.is_running, self.stalls.is_enabled()) {
             (false, _) => MemberRun::Starting,
             (true, false) => self.take_role(key, &order),
@@ -248,7 +248,7 @@ impl Things {
         let member = self.member(key);
         match &order.role {
             Role::Dormant => {
-                member.is_dormant_primary |= std::mem::take(&mut member.disk.is_primary);
+                member.was_primary |= std::mem::take(&mut member.disk.is_primary);
                 MemberRun::Starting
             }
             Role::Primary { is_new: false, .. } if !member.disk.is_made => {
@@ -265,7 +265,7 @@ impl Things {
                 if followed { MemberRun::Following(position) } else { MemberRun::Starting }
             }
             Role::Halted => {
-                member.disk.is_primary = false;
+                member.was_primary |= std::mem::take(&mut member.disk.is_primary);
                 if member.disk.is_made { MemberRun::Halted(self.position(key)) } else { MemberRun::Starting }
             }
         }

@@ -142,10 +142,12 @@ const LONG_SEEDS: [&str; 11] = [
 /// - 800876: a primary without replicas went on waiting for one when it was to be alone.
 /// - 801447: a start left the log without its seal, and a damaged entry was cut as a torn one.
 /// - 801507, 802812: a reboot took a resized VM from a node that was down.
+/// - 801625: a lossy link lost a message of each attempt to admit a node, and the simulator did not retry the command.
 /// - 802407: a backup was listed as held by a node that is not in the city.
 /// - 802665: the simulator waited for a VM whose image was lost with the only server that was not drained.
 /// - 18 with databases: members that all had to leave their servers handed the primary to each other without end.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
+/// - 92 with databases, 62 with data faults: the simulator expected every row on each replica of a primary that continued.
 /// - 14, 30, 33, 43, 104, 117, 144 and 171 with data faults: a lost request, a leader's late clock or a switchover delayed the
 ///   failover of a hung primary beyond the simulator's limit.
 /// - 91 and 108 with data faults: the simulator compared the states of a city that had not settled.

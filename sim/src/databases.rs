@@ -309,7 +309,9 @@ impl Things {
         for node in &here {
             self.follow(key, (*node, key.1));
         }
-        self.members.get_mut(&key).expect("whoever writes was found").disk.rows.push(row);
+        // The previous row may have waited for a replica that lagged by it.
+        self.acknowledge_last_row(key, &here);
+        self.member(key).disk.rows.push(row);
         // Sometimes a replica lags by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
@@ -326,16 +328,22 @@ impl Things {
             member.followers.record_applied(asked, now);
         }
         let News { level, lost } = member.followers.news(wanted, &look);
-        let is_safe = match &member.asked {
-            None => false,
-            Some(Asked::Nobody) => true,
-            Some(Asked::AnyOf(asked)) => !asked.is_disjoint(&quick),
-        };
-        if is_safe {
-            self.acknowledged.entry(key.1).or_default().insert(row);
-        }
+        self.acknowledge_last_row(key, &quick);
         let settled = self.members[&key].order.generation;
         MemberRun::Serving { settled, warning: None, level, lost, backup: Backup::default() }
+    }
+
+    /// Acknowledges the primary's last row if the replicas that have it, `holders`, are enough.
+    fn acknowledge_last_row(&mut self, key: Key, holders: &BTreeSet<NodeId>) {
+        let primary = &self.members[&key];
+        let is_safe = match &primary.asked {
+            None => false,
+            Some(Asked::Nobody) => true,
+            Some(Asked::AnyOf(asked)) => !asked.is_disjoint(holders),
+        };
+        if let Some(row) = primary.disk.rows.last().filter(|_| is_safe) {
+            self.acknowledged.entry(key.1).or_default().insert(*row);
+        }
     }
 
     fn is_following(&self, from: Key, to: Key) -> bool {

@@ -147,7 +147,7 @@ const LONG_SEEDS: [&str; 11] = [
 /// - 802665: the simulator waited for a VM whose image was lost with the only server that was not drained.
 /// - 18 with databases: members that all had to leave their servers handed the primary to each other without end.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
-/// - 92 with databases, 62 with data faults: the simulator expected every row on each replica of a primary that continued.
+/// - 802832, and 92 with databases: the simulator expected every row on each replica of a primary that continued.
 /// - 14, 30, 33, 43, 104, 117, 144 and 171 with data faults: a lost request, a leader's late clock or a switchover delayed the
 ///   failover of a hung primary beyond the simulator's limit.
 /// - 91 and 108 with data faults: the simulator compared the states of a city that had not settled.

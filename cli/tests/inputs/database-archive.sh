@@ -50,6 +50,16 @@ restore_with_slow_shutdown() {
         "and had $(large() { echo "${new%%-*}"; } && query_of "$new" 'SELECT count(*) FROM t')" && scpctl db delete "$new" --yes --purge
 }
 
+freeze_vault() { mkdir -p /var/lib/scp/backups && mount --bind -o ro /var/lib/scp/backups /var/lib/scp/backups; }
+start_restore() {
+    scpctl db restore "$1" --as "$1-new" --members 1 | password >"$1-new.password" && eventually shows 'waiting for the log' db show "$1-new"
+}
+finish_restore() {
+    local new=$1-new
+    eventually is_ready "$new" && echo "$1 has $(large() { echo "${new%%-*}"; } && query_of "$new" 'SELECT count(*) FROM t')" &&
+        scpctl db delete "$new" --yes --purge
+}
+
 # Hides the vault behind a copy without the logs, on a disk that is too small for further files.
 fill_vault_and_lose_logs() {
     mkdir -p /var/lib/scp/backups /run/vault && mount -t tmpfs -o size=256M,mode=700 vault /run/vault || return

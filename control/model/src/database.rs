@@ -221,6 +221,10 @@ pub struct Restore {
     /// The span of the source database's backups that contains the target time. Each major version has its own span.
     #[serde(default, with = "Since::<4>")]
     pub period: Period,
+    /// Without `to`, the restore waits until the source's log is archived up to this time. 0 if the source accepted no writes
+    /// when the restore was requested: the restore then ends at the last archived moment.
+    #[serde(default, with = "Since::<4>")]
+    pub at_least: Timestamp,
 }
 
 /// Backup status of a database.

@@ -88,8 +88,12 @@ pub trait Made: Served {
     /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
 
-    /// Refuses a creation that would fail for a reason that cannot be seen in the replicated state.
-    fn check_creation(&self, _call: &Call) -> impl Future<Output = Result<(), Problem>> + Send {
+    /// Completes the spec with facts from outside the replicated state, or refuses a creation that they show to be impossible.
+    fn prepare_creation(
+        _spec: &mut Spec,
+        _id: ResourceId,
+        _call: &Call,
+    ) -> impl Future<Output = Result<(), Problem>> + Send {
         async { Ok(()) }
     }
 

@@ -34,7 +34,8 @@ pub struct FetchedFiles {
 impl FetchedFiles {
     pub fn source(self) -> Restore {
         let (secret, encryption) = (Digest([0; 32]), Encryption::Wrapped(self.secret));
-        Restore { of: self.id, secret, to: self.to, aside: None, encryption, period: Period::default() }
+        let (period, at_least) = (Period::default(), Timestamp(0));
+        Restore { of: self.id, secret, to: self.to, aside: None, encryption, period, at_least }
     }
 }
 

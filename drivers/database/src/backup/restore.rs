@@ -47,12 +47,8 @@ pub(crate) async fn restore(
 ) -> io::Result<()> {
     let sources = Sources { vaults, from, keys, servers: vaults.found(from.of).await };
     let catalog = union(&sources.servers).within(from.period);
-    let plan = match from.aside {
-        Some(at) => catalog.plan_aside(at),
-        None => catalog.plan(from.to),
-    };
     let Plan { full, logs: archived, complete_at, otherwise } =
-        plan.map_err(|why| refused(from, &catalog, why))?;
+        plan(from, &catalog).map_err(|why| refused(from, &catalog, why))?;
     if from.to.or(from.aside).is_none()
         && from.period.until.is_some_and(|end| catalog.complete_until(full) < end)
     {
@@ -93,6 +89,15 @@ pub(crate) async fn restore(
     }
 }
 
+fn plan<'a>(from: &Restore, catalog: &'a Catalog) -> Result<Plan<'a>, Refusal> {
+    let plan = match from.aside {
+        Some(at) => catalog.plan_aside(at)?,
+        None => catalog.plan(from.to)?,
+    };
+    let last = catalog.complete_until(plan.full);
+    if last < from.at_least { Err(Refusal::PastEnd { last }) } else { Ok(plan) }
+}
+
 pub(super) fn text(at: Timestamp) -> String {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000).ok();
     at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
@@ -107,7 +112,7 @@ pub(crate) async fn restore_obstacle(
     to: Option<Timestamp>,
 ) -> Option<String> {
     if to.is_none() && period.until.is_none() {
-        // The primary may be lost or hung. The restore then ends at the last archived moment.
+        // If the primary needs longer, the restore itself waits for `Restore::at_least`.
         let _ = timeout(OPEN_LOG_WAIT, archive_open_log(vaults, of)).await;
     }
     let catalog = vaults.complete_catalog(of).await?.within(period);
@@ -125,7 +130,8 @@ async fn archive_open_log(vaults: &Vaults, of: ResourceId) {
 }
 
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
-    match explain(from.to.or(from.aside), catalog, why) {
+    let at_least = Some(from.at_least).filter(|at| *at > Timestamp(0));
+    match explain(from.to.or(from.aside).or(at_least), catalog, why) {
         Ok((why, nearest)) => io::Error::other(format!(
             "{REFUSED}: {why}. Delete this database, and restore the nearest moment: scpctl db restore {} --to {nearest}",
             from.of
@@ -234,18 +240,43 @@ impl Sources<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        super::catalog::{CHECKPOINT, name},
+        *,
+    };
 
     #[test]
     fn a_restore_waits_for_an_archive_that_is_behind_but_not_for_one_that_has_stopped() {
         let minute = |count: u64| Timestamp(count * 60_000);
-        let catalog = Catalog { names: [super::super::catalog::name("log", minute(20), 7) + "-a"].into() };
+        let catalog = Catalog { names: [name("log", minute(20), 7) + "-a"].into() };
         let waits = |to, now| may_yet_be_archived(minute(to), &catalog, minute(now));
         assert_eq!([waits(10, 21), waits(10, 24), waits(23, 24)], [true, false, true]);
 
-        let (of, (secret, encryption, period)) = (ResourceId::from_u128(1), Default::default());
-        let aside = Restore { of, secret, to: None, aside: Some(now()), encryption, period };
+        let aside = Restore { aside: Some(now()), ..latest(Timestamp(0)) };
         let error = refused(&aside, &catalog, Refusal::PastEnd { last: minute(20) });
         assert_eq!(error.to_string(), RESTORE_AWAITS_LOG);
+    }
+
+    fn latest(at_least: Timestamp) -> Restore {
+        let (of, (secret, encryption, period)) = (ResourceId::from_u128(1), Default::default());
+        Restore { of, secret, to: None, aside: None, encryption, period, at_least }
+    }
+
+    #[test]
+    fn a_restore_of_the_latest_state_does_not_end_before_its_request() {
+        let names = [
+            name("full", Timestamp(1000), 7),
+            name("done", Timestamp(2000), 1000),
+            name("done", Timestamp(5000), 7) + CHECKPOINT,
+        ];
+        let catalog = Catalog { names: names.into() };
+        let outcome = |at_least| {
+            let from = latest(at_least);
+            plan(&from, &catalog).map(drop).map_err(|why| refused(&from, &catalog, why).to_string())
+        };
+        assert_eq!([outcome(Timestamp(0)), outcome(Timestamp(5000))], [Ok(()), Ok(())]);
+        assert_eq!(outcome(now()).unwrap_err(), RESTORE_AWAITS_LOG);
+        let refusal = outcome(Timestamp(5001)).unwrap_err();
+        assert!(refusal.starts_with(REFUSED) && refusal.ends_with("--to 1970-01-01T00:00:05Z"), "{refusal}");
     }
 }

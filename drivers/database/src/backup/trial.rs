@@ -196,7 +196,8 @@ impl Trial {
         let (logs, password) = (data.join("restore"), site.password());
         let to = if let Purpose::Check { moment, .. } = self.purpose { Some(moment) } else { None };
         let (encryption, period) = (database::Encryption::default(), site.period);
-        let from = Restore { of: site.database, secret: site.secret, to, aside: None, encryption, period };
+        let (of, secret, at_least) = (site.database, site.secret, Timestamp(0));
+        let from = Restore { of, secret, to, aside: None, encryption, period, at_least };
         let (pid, log) = (site.run.join("trial.pid"), site.run.join(LOG));
         let site = Site { name: sandbox.name.clone(), data, owner, pid, log, ..site.clone() }
             .with_default_settings();

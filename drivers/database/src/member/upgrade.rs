@@ -165,7 +165,7 @@ impl Member {
         self.place.sandboxes.ensure(&sandbox).await?;
         let site = Site { programs, ..self.current_site() }.with_default_settings();
         let (of, secret, encryption) = (order.database, site.secret, Encryption::default());
-        let from = Restore { of, secret, to: None, aside: None, encryption, period };
+        let from = Restore { of, secret, to: None, aside: None, encryption, period, at_least: Timestamp(0) };
         let (logs, password, keys) = (site.data.join("restore"), site.password(), site.backup_keys());
         let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
         let restored =

@@ -24,7 +24,7 @@ use scp_model::{
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
-        upgrade::FormerVersion,
+        Restore, upgrade::FormerVersion,
     },
     resource::{Resource, Spec},
     root::Software,
@@ -257,8 +257,11 @@ impl Made for Database {
         body.head()
     }
 
-    async fn check_creation(&self, call: &Call) -> Result<(), Problem> {
-        let Some(from) = self.from.as_ref().filter(|it| it.aside.is_none()) else { return Ok(()) };
+    async fn prepare_creation(spec: &mut Spec, id: ResourceId, call: &Call) -> Result<(), Problem> {
+        let Spec::Database(Self { from: Some(from @ Restore { aside: None, .. }), .. }) = spec else {
+            return Ok(());
+        };
+        from.at_least = restore::at_least(&call.state, id, from, call.cluster().now());
         let request = CheckRestore { of: from.of, period: from.period, to: from.to };
         // If this check gets no reply, the new database's primary decides whether the restore is possible.
         let obstacle = call.cluster().call(call.cluster().node(), request, QUICK).await.ok().flatten();

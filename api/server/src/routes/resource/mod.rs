@@ -263,10 +263,10 @@ async fn create<T: Made>(
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
     call.labels = labels;
-    let (id, spec) = (valid(id), valid(spec));
+    let (id, mut spec) = (valid(id), valid(spec));
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
-    if let Some(spec) = T::of(&spec).filter(|_| call.repeated().is_none()) {
-        spec.check_creation(&call).await?;
+    if call.repeated().is_none() {
+        T::prepare_creation(&mut spec, id, &call).await?;
     }
     let create = CreateResource { id, name: valid(name), project, spec };
     call.protect_new(query);

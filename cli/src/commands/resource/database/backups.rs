@@ -49,6 +49,11 @@ pub(super) async fn restore(
         app.out.talk(format!("{new} is being restored from {name} as of {}.", crate::moment::shown(at)));
     }
     let spec = &source.spec;
+    if at.is_none() && aside.is_none() && !spec.ready {
+        app.out.talk(format!(
+            "{name} is not ready. Unless it accepts writes, the restore ends at the last archived moment."
+        ));
+    }
     let known = spec.backup.as_ref().and_then(|backup| backup.aside.last());
     let aside = match (aside, known) {
         (Some(None), None) => return Err(CliError::failed(format!("nothing of {name} was set aside"))),

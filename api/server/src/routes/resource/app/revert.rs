@@ -167,6 +167,7 @@ impl Plan {
                 aside: None,
                 encryption,
                 period: source.period(),
+                at_least: Timestamp(0),
             }),
             former_versions: Vec::new(),
             restored_at: Timestamp(0),

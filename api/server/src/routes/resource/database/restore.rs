@@ -1,7 +1,7 @@
 //! Databases that start from the backups of another one.
 
 use scp_model::{
-    Kind, Name, ResourceKey, Timestamp,
+    Kind, Level, Name, ResourceId, ResourceKey, Timestamp,
     database::{Database, Engine, Restore},
     resource::Resource,
 };
@@ -66,12 +66,20 @@ pub(super) fn source<'a>(
                 .or(last)
                 .and_then(|at| periods.find(|it| it.contains(at)))
                 .unwrap_or(source.period());
-            Ok((
-                source,
-                Restore { of, secret: source.secret, to, aside, encryption: source.encryption, period },
-            ))
+            let (secret, encryption) = (source.secret, source.encryption);
+            Ok((source, Restore { of, secret, to, aside, encryption, period, at_least: Timestamp(0) }))
         }
     }
+}
+
+/// The time that a restore into the database `id` must reach. See [`Restore::at_least`].
+pub(super) fn at_least(state: &State, id: ResourceId, from: &Restore, now: Timestamp) -> Timestamp {
+    // A retry must have the same spec as the first request.
+    if let Some(first) = state.spec_of::<Database>(id).and_then(|it| it.from.as_ref()) {
+        return first.at_least;
+    }
+    let is_latest = from.to.or(from.aside).or(from.period.until).is_none();
+    if is_latest && state.level >= Level::FOURTH && state.takes_writes(from.of) { now } else { Timestamp(0) }
 }
 
 /// Lists the logical databases, with the main one first, because clients use the first if none has the

@@ -221,7 +221,7 @@ pub struct Restore {
     /// The span of the source database's backups that contains the target time. Each major version has its own span.
     #[serde(default, with = "Since::<4>")]
     pub period: Period,
-    /// Without `to`, the restore waits until the source's log is archived up to this time. 0 if the source accepted no writes
+    /// Without `to`, the restore waits until the source's log is archived up to this time. 0 if no member of the source worked
     /// when the restore was requested: the restore then ends at the last archived moment.
     #[serde(default, with = "Since::<4>")]
     pub at_least: Timestamp,

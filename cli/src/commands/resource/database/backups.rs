@@ -51,7 +51,7 @@ pub(super) async fn restore(
     let spec = &source.spec;
     if at.is_none() && aside.is_none() && !spec.ready {
         app.out.talk(format!(
-            "{name} is not ready. Unless it accepts writes, the restore ends at the last archived moment."
+            "{name} is not ready. If none of its members works, the restore ends at the last archived moment."
         ));
     }
     let known = spec.backup.as_ref().and_then(|backup| backup.aside.last());

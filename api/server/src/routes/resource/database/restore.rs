@@ -1,8 +1,8 @@
 //! Databases that start from the backups of another one.
 
 use scp_model::{
-    Kind, Level, Name, ResourceId, ResourceKey, Timestamp,
-    database::{Database, Engine, Restore},
+    Kind, Level, Name, NodeId, ResourceId, ResourceKey, Timestamp,
+    database::{Database, DatabaseStatus, Engine, Member, MemberPhase, Restore},
     resource::Resource,
 };
 use scp_state::State;
@@ -79,7 +79,22 @@ pub(super) fn at_least(state: &State, id: ResourceId, from: &Restore, now: Times
         return first.at_least;
     }
     let is_latest = from.to.or(from.aside).or(from.period.until).is_none();
-    if is_latest && state.level >= Level::FOURTH && state.takes_writes(from.of) { now } else { Timestamp(0) }
+    let is_up = |node| state.nodes.get(&node).is_some_and(|node| node.is_up());
+    let will_archive = state.storage.databases.get(&from.of).is_some_and(|it| can_archive(it, is_up));
+    if is_latest && will_archive && state.level >= Level::FOURTH { now } else { Timestamp(0) }
+}
+
+/// Whether a working member is the primary or can become it, and so can archive the latest commits. A primary also archives while
+/// it accepts no writes, for example for lack of a replica.
+fn can_archive(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let has_latest_commits = |node: NodeId, member: &Member| {
+        status.primary.or(status.former) == Some(node)
+            || member.is_confirmed
+            || member.phase == MemberPhase::Following
+    };
+    let mut working =
+        status.members.iter().filter(|(node, it)| is_up(**node) && it.phase != MemberPhase::Failing);
+    !status.is_dormant && working.any(|(node, member)| has_latest_commits(*node, member))
 }
 
 /// Lists the logical databases, with the main one first, because clients use the first if none has the
@@ -91,4 +106,41 @@ pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Dat
     // as a user: it and the first user were both named after the original.
     names.sort_by_key(|name| (main != Some(*name), !database.users.contains_key(name)));
     names.into_iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_restore_waits_for_the_archive_while_a_working_member_has_the_latest_commits() {
+        let [first, second] = [1, 2].map(NodeId::from_u128);
+        let member = |phase, is_confirmed| Member {
+            phase,
+            is_confirmed,
+            ..Member::new(Epoch::default(), Timestamp(0))
+        };
+        let status = |one, other| DatabaseStatus {
+            members: [(first, one), (second, other)].into(),
+            primary: Some(first),
+            ..DatabaseStatus::default()
+        };
+        let (serving, starting) = (member(MemberPhase::Serving, false), member(MemberPhase::Starting, false));
+
+        let without_replica = status(serving.clone(), starting.clone());
+        assert!(can_archive(&without_replica, |node| node == first));
+        assert!(!can_archive(&without_replica, |node| node == second));
+        assert!(!can_archive(&DatabaseStatus { is_dormant: true, ..without_replica }, |_| true));
+
+        let replicated = status(serving, member(MemberPhase::Starting, true));
+        let in_failover = DatabaseStatus { primary: None, former: Some(first), ..replicated };
+        assert!(can_archive(&in_failover, |node| node == second));
+        assert!(!can_archive(&in_failover, |_| false));
+
+        let hung = member(MemberPhase::Failing, false);
+        assert!(can_archive(&status(hung.clone(), member(MemberPhase::Following, false)), |_| true));
+        assert!(!can_archive(&status(hung, starting), |_| true));
+    }
 }

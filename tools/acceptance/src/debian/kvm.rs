@@ -7,7 +7,7 @@
 
 use std::{fs, path::Path};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use scp_servers::Operator;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     install::APT,
     server::{Server, WITHIN_S},
 };
-use crate::guest;
+use crate::{guest, progress};
 
 /// CPU models of the two servers. QEMU's EPYC supports KVM too, but takes twice as long to boot.
 pub const PROCESSORS: [&str; 2] = [
@@ -37,6 +37,8 @@ done &
 "#;
 /// Expected output: the guest has the CPU flag common to both servers, but neither MOVBE nor nested virtualisation.
 const WRITER_IS_WELL: &str = "boots 1, lost 0, flags aes\\.";
+/// Attempts at a migration that is cancelled because a server is declared down.
+const MIGRATION_ATTEMPTS: u32 = 3;
 
 pub fn supply(files: &Path) -> Result<()> {
     fs::copy(guest::image()?, files.join("guest.qcow2")).context("the image cannot be copied")?;
@@ -103,9 +105,26 @@ fn run_under_kvm(server: &mut Server) -> Result<()> {
 
 fn migrate(from: &mut Server, to: &mut Server) -> Result<()> {
     for vm in ["desk", "office"] {
-        from.type_in(&format!("scpctl vm migrate {vm} --to {} --wait --timeout {WITHIN_S}", to.name))?;
+        migrate_vm(vm, from, to)?;
     }
     run_under_kvm(to)?;
     // Check that the migration did not reboot the guest, which prints its boot count.
     to.type_in("! scpctl vm log desk | grep 'start number 2'").map(drop)
+}
+
+/// A server with one emulated core can be silent for over two seconds during a migration. It is then declared down, which cancels
+/// the migration. Only that outcome is retried, and the destination's journal is printed.
+fn migrate_vm(vm: &str, from: &mut Server, to: &mut Server) -> Result<()> {
+    let command = format!("scpctl vm migrate {vm} --to {} --wait --timeout {WITHIN_S}", to.name);
+    for _ in 1..MIGRATION_ATTEMPTS {
+        let said = from.type_in(&format!("{command} || echo migration failed"))?;
+        if !said.contains("migration failed") {
+            return Ok(());
+        }
+        let journal = to.type_in("journalctl --no-pager --output short-precise --lines 60")?;
+        progress!("{said}\n{journal}");
+        ensure!(said.contains(&format!("{} is down", to.name)), "`{command}` failed:\n{said}");
+        from.until(&format!("scpctl node list | grep '^{} .* up '", to.name))?;
+    }
+    from.type_in(&command).map(drop)
 }

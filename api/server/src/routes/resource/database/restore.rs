@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_restore_waits_for_the_archive_while_a_working_member_has_the_latest_commits() {
-        let [first, second] = [1, 2].map(NodeId::from_u128);
+        let [first, second] = [1, 2].map(NodeId);
         let member = |phase, is_confirmed| Member {
             phase,
             is_confirmed,

@@ -68,6 +68,8 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
 
 fn install(server: &mut Server) -> Result<()> {
     server.type_in(&format!("{APT} install --no-install-recommends /mnt/*.deb"))?;
+    // Debian's periodic jobs would take the only emulated core for half a minute, also during a migration.
+    server.type_in("systemctl stop '*.timer'")?;
     server.until("test -S /run/scp/scpd.sock").map(drop)
 }
 
@@ -75,12 +77,13 @@ fn install(server: &mut Server) -> Result<()> {
 fn create_guests(n1: &mut Server) -> Result<()> {
     n1.type_in("scpctl image add /mnt/tiny.img --name tiny --wait")?;
     n1.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
+    n1.type_in("scpctl flavor create micro --vcpus 1 --memory 64MiB --disk 1GiB")?;
     n1.type_in(&format!("scpctl share create documents --size 64MiB --wait --timeout {WITHIN_S}"))?;
     let address = n1.type_in("scpctl share show documents | grep -o '[0-9.]*:/ ' | cut -d : -f 1")?;
     n1.type_in(&format!("sed s/ADDRESS/{}/g /mnt/writer > writer", address.trim()))?;
     n1.type_in("scpctl node cordon n2")?;
     n1.type_in(&format!(
-        "scpctl vm create desk --image tiny --flavor mini --clock local --wait --timeout {WITHIN_S}"
+        "scpctl vm create desk --image tiny --flavor micro --clock local --wait --timeout {WITHIN_S}"
     ))?;
     city::has_started(n1, "desk", 1)?;
     n1.type_in(&format!(
@@ -113,7 +116,7 @@ fn migrate(from: &mut Server, to: &mut Server) -> Result<()> {
 }
 
 /// A server with one emulated core can be silent for over two seconds during a migration. It is then declared down, which cancels
-/// the migration. Only that outcome is retried, and the destination's journal is printed.
+/// the migration. Only that outcome is retried, and both journals are printed.
 fn migrate_vm(vm: &str, from: &mut Server, to: &mut Server) -> Result<()> {
     let command = format!("scpctl vm migrate {vm} --to {} --wait --timeout {WITHIN_S}", to.name);
     for _ in 1..MIGRATION_ATTEMPTS {
@@ -121,8 +124,8 @@ fn migrate_vm(vm: &str, from: &mut Server, to: &mut Server) -> Result<()> {
         if !said.contains("migration failed") {
             return Ok(());
         }
-        let journal = to.type_in("journalctl --no-pager --output short-precise --lines 60")?;
-        progress!("{said}\n{journal}");
+        let journal = "journalctl --no-pager --output short-precise --lines 60";
+        progress!("{said}\n{}\n{}", from.type_in(journal)?, to.type_in(journal)?);
         ensure!(said.contains(&format!("{} is down", to.name)), "`{command}` failed:\n{said}");
         from.until(&format!("scpctl node list | grep '^{} .* up '", to.name))?;
     }

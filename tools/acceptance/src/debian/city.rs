@@ -1,5 +1,7 @@
 //! The Debian test's steps in the city: a second server, a disk, a VM with an address, and server restarts while it runs.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use scp_servers::Operator;
 
@@ -10,10 +12,23 @@ const GATEWAY: &str = "203.0.113.9";
 const FLOATING: &str = "203.0.113.10";
 /// Path of the logical volume. Its name has a dash, which the device mapper doubles.
 const LOGICAL_VOLUME: &str = "/dev/spare/for-vms";
+/// Timeout for a boot of Linux under double emulation, which needs over 11 minutes of CPU time on a 2 GHz Xeon.
+const LINUX_BOOTS_WITHIN: Duration = Duration::from_secs(3_600);
+/// Poll interval during that boot. Each poll takes seconds of the server's only core from the guest.
+const LINUX_POLL: Duration = Duration::from_secs(60);
 
 /// Waits until a guest has finished boot number `times`. Before that, it would ignore the power button.
 pub fn has_started(server: &mut Server, vm: &str, times: u8) -> Result<()> {
-    server.until(&format!("scpctl vm log {vm} | grep 'start number {times}'")).map(drop)
+    server.until(&boot_check(vm, times)).map(drop)
+}
+
+fn linux_has_started(server: &mut Server, vm: &str, times: u8) -> Result<()> {
+    server.until_within(&boot_check(vm, times), LINUX_BOOTS_WITHIN, LINUX_POLL).map(drop)
+}
+
+/// Returns a command that succeeds after boot number `times`, and otherwise prints the guest's console.
+fn boot_check(vm: &str, times: u8) -> String {
+    format!("scpctl vm log {vm} > /run/guest; grep 'start number {times}' /run/guest || ! cat /run/guest")
 }
 
 /// Checks that the old release's VM, after a stop and a start, has a volume with its earlier data.
@@ -62,7 +77,7 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.type_in(&format!("scpctl external-network create public --range {range}"))?;
     let vm = "web --image guest --flavor mini --zone cellar --user-data /mnt/count-starts";
     n2.type_in(&format!("scpctl vm create {vm} --public --allow icmp --wait --timeout {WITHIN_S}"))?;
-    has_started(n2, "web", 1)?;
+    linux_has_started(n2, "web", 1)?;
     n1.until("ls /var/lib/scp/disks/*/mount/copies/*")?;
     web_answers(n2, n1)
 }
@@ -74,7 +89,7 @@ pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.shows("journalctl --boot -1 --unit scpd | grep guest", "is switched off")?;
     // This is only the third boot, because the live migration did not restart the guest.
     has_started(n2, "old", 3)?;
-    has_started(n2, "web", 2)?;
+    linux_has_started(n2, "web", 2)?;
     n2.until("scpctl vm list | grep 'web.*running'")?;
     web_answers(n2, n1)
 }

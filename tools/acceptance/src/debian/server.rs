@@ -13,7 +13,7 @@ use crate::{console::Console, progress};
 
 /// Factor applied to the console's time limits, which are meant for the small test guest.
 const PATIENCE: u32 = 60;
-/// Timeout for waits. It is long enough for a guest to boot under nested emulation.
+/// Timeout for waits. It is long enough for any step except the boot of Linux under double emulation.
 pub const WITHIN_S: u64 = 1_200;
 /// Poll interval. It is long, because each poll takes CPU time from the awaited work.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -121,8 +121,13 @@ impl Server {
 
     /// Repeats a command until it succeeds.
     pub fn until(&mut self, command: &str) -> Result<String> {
+        self.until_within(command, Duration::from_secs(WITHIN_S), LOOK_EVERY)
+    }
+
+    /// Repeats a command at this interval until it succeeds, or until the timeout.
+    pub fn until_within(&mut self, command: &str, timeout: Duration, interval: Duration) -> Result<String> {
         progress!("{}# until {command}", self.name);
-        let outcome = retry(Duration::from_secs(WITHIN_S), LOOK_EVERY, || match self.run(command) {
+        let outcome = retry(timeout, interval, || match self.run(command) {
             Ok((0, said)) => Ok(Ok(said)),
             Ok((_, said)) => Err(said),
             // A broken console is not retried.

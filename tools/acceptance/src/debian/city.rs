@@ -12,7 +12,7 @@ const GATEWAY: &str = "203.0.113.9";
 const FLOATING: &str = "203.0.113.10";
 /// Path of the logical volume. Its name has a dash, which the device mapper doubles.
 const LOGICAL_VOLUME: &str = "/dev/spare/for-vms";
-/// Timeout for a boot of Linux under double emulation, which needs over 11 minutes of CPU time on a 2 GHz Xeon.
+/// Timeout for a boot of Linux under double emulation, which takes about 25 minutes on a 2 GHz Xeon.
 const LINUX_BOOTS_WITHIN: Duration = Duration::from_secs(3_600);
 /// Poll interval during that boot. Each poll takes seconds of the server's only core from the guest.
 const LINUX_POLL: Duration = Duration::from_secs(60);

@@ -48,11 +48,13 @@ const SLOW: [&str; 8] = [
 ];
 
 /// Runs the short form of the scenarios that are neither simulated nor slow, as part of the regular tests.
-pub fn smoke() -> Result<()> {
+/// `system` is a directory with the servers' operating system, if that is not this machine's.
+pub fn smoke(system: Option<&Path>) -> Result<()> {
     let known = scenarios(SCENARIOS)?.into_iter().map(|(name, _)| name);
     let names =
         known.filter(|name| !SIMULATED.contains(&name.as_str()) && !SLOW.contains(&name.as_str())).collect();
-    chaos(&Chaos { short: true, json: false, names })
+    let mut command = command(SCENARIOS, &Chaos { short: true, json: false, names }, None)?;
+    run(command.envs(system.map(|dir| (scp_servers::system::VARIABLE, dir))))
 }
 
 /// Runs the short form of the scenarios in `SIMULATED`, which the regular tests omit.
@@ -80,6 +82,11 @@ pub fn chaos(options: &Chaos) -> Result<()> {
 
 /// Runs scenarios from `folder`, with the released binaries for those that need them.
 pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result<()> {
+    run(&mut command(folder, options, released)?)
+}
+
+/// Builds the programs and the guest, and returns the command that runs the scenarios.
+fn command(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result<Command> {
     packages::install(&[Step::Build, Step::Servers])?;
     let guest = guest::image()?;
     let known: Vec<_> = scenarios(folder)?.into_iter().map(|(name, _)| name).collect();
@@ -108,6 +115,10 @@ pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Resul
     // Pass stderr through, because it has the human-readable reports.
     command.stdin(Stdio::null()).stderr(Stdio::inherit());
     command.stdout(if options.json { Stdio::inherit() } else { Stdio::piped() });
+    Ok(command)
+}
+
+fn run(command: &mut Command) -> Result<()> {
     let done = command.output().context("scp-chaos cannot be started")?;
     match done.status.success() {
         true => Ok(()),

@@ -8,10 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_servers::{run, system::VARIABLE};
+use scp_servers::run;
 
 use crate::{
-    cargo::{self, cargo},
     guest,
     packages::{self, Step},
     progress,
@@ -23,19 +22,10 @@ const TOOLS: &str = "binutils,ca-certificates,jq,kmod,libnss-myhostname,openssl,
 /// `dbconfig-no-thanks` keeps the package `glewlwyd` from setting up a database.
 const TABLE_TOOLS: [&str; 4] = ["cpio", "dbconfig-no-thanks", "mtools", "xorriso"];
 
-/// Runs the CLI test tables and the chaos scenarios on servers with Debian 13, which has newer database
-/// engines and language runtimes.
-pub fn test_on_debian_13() -> Result<()> {
+/// Returns a directory with Debian 13 and everything that the CLI test tables use on a server.
+pub fn debian_13_for_tables() -> Result<PathBuf> {
     packages::install(&[Step::Debian])?;
-    cargo::use_programs_of_tests();
-    cargo::build_binaries()?;
-    let debian = directory_with("trixie", &[packages::names(Step::Runtimes), TABLE_TOOLS.to_vec()].concat())?;
-    let mut tables = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
-    tables.arg("--").args(crate::tunnels::KERNEL_TESTS.map(|test| format!("--skip={test}")));
-    tables.env("SCP_SLOW_TABLES", "1").env("SCP_INSTALLER", guest::installer::iso()?);
-    tables.env("SCP_FOREIGN_OVA", guest::foreign::ova()?).env("SCP_TOFU", crate::openstack::install_tofu()?);
-    cargo::run(tables.env(VARIABLE, &debian).env("SCP_GUEST_IMAGE", guest::image()?))?;
-    cargo::run(Command::new(std::env::current_exe()?).args(["test", "chaos"]).env(VARIABLE, &debian))
+    directory_with("trixie", &[packages::names(Step::Runtimes), TABLE_TOOLS.to_vec()].concat())
 }
 
 /// Returns a directory with a Debian system, built once for each suite and list of packages. The system

@@ -1,12 +1,15 @@
 //! The steps that run the workspace's own tests, or the simulator.
 
+use std::process::Command;
+
 use anyhow::{Context, Result, bail, ensure};
 use scp_acceptance::{
     cargo::{self, cargo},
-    guest, openstack,
+    debian, guest, openstack,
     packages::{self, Step},
     tunnels,
 };
+use scp_servers::system;
 
 use super::runner::{Counts, ONE_PASSED, run_counted};
 
@@ -43,6 +46,13 @@ pub fn tests() -> Result<Counts> {
     if has_nextest && std::thread::available_parallelism().is_ok_and(|cores| cores.get() == 2) {
         command.args(["--profile", "two-cores"]);
     }
+    skip_kernel_tests(&mut command);
+    run_counted(command.env("SCP_GUEST_IMAGE", guest))
+}
+
+/// Ends a test runner's arguments by excluding the tests that the step `tunnels` runs on Debian's kernel.
+fn skip_kernel_tests(command: &mut Command) {
+    let has_nextest = has_nextest();
     command.arg("--");
     for test in tunnels::KERNEL_TESTS {
         match has_nextest {
@@ -52,7 +62,6 @@ pub fn tests() -> Result<Counts> {
             false => command.arg(format!("--skip={test}")),
         };
     }
-    run_counted(command.env("SCP_GUEST_IMAGE", guest))
 }
 
 /// Runs the tests of instances and shares that are slow, or that download from package registries.
@@ -83,14 +92,33 @@ pub fn doc_tests() -> Result<Counts> {
 
 pub fn slow_tables() -> Result<Counts> {
     scp_acceptance::web::install()?;
+    run_counted(&mut all_tables()?)
+}
+
+/// Runs the CLI test tables and the chaos scenarios on servers with Debian 13, which has newer database
+/// engines and language runtimes. The scenarios also run after a table has failed.
+pub fn on_debian_13() -> Result<Counts> {
+    let debian = debian::system::debian_13_for_tables()?;
+    let tables = run_counted(all_tables()?.env(system::VARIABLE, &debian));
+    let chaos = crate::chaos::smoke(Some(&debian));
+    tables.and_then(|counts| chaos.map(|()| counts))
+}
+
+/// Builds what the CLI test tables need, and returns the command that runs them with their slow rows. nextest prints a
+/// failure when it happens; cargo's runner only after the last table.
+fn all_tables() -> Result<Command> {
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
-    let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
-    command.arg("--").args(tunnels::KERNEL_TESTS.map(|test| format!("--skip={test}")));
+    let mut command = match has_nextest() {
+        true => cargo(&["nextest", "run", "--profile", "slow-tables", "--no-fail-fast", "--color", "never"]),
+        false => cargo(&["test"]),
+    };
+    skip_kernel_tests(command.args(["--locked", "--workspace", "--test", "inputs"]));
     command.env("SCP_INSTALLER", guest::installer::iso()?);
     command.env("SCP_FOREIGN_OVA", guest::foreign::ova()?);
     command.env("SCP_TOFU", openstack::install_tofu()?);
-    run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", guest::image()?))
+    command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", guest::image()?);
+    Ok(command)
 }
 
 /// Tests the data residency property on 100,000 histories; the step `tests` tries only 256.

@@ -144,8 +144,8 @@ impl Agent {
         Self { me, world: world::World::default(), memory: memory::Memory::new(me), is_shutting_down: false }
     }
 
-    /// Records that a full observation starts. Events and ops that update a VM until it ends take precedence over it.
-    /// Otherwise a slow observation would report a VM that has just stopped as stopping again.
+    /// Records that a full observation starts. Events and ops that update a unit until it ends take precedence over it.
+    /// Otherwise a slow observation would report a stopped VM as stopping again, or a crashed instance as healthy.
     pub fn begin_observation(&mut self) {
         self.world.begin_observation();
     }

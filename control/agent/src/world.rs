@@ -23,8 +23,6 @@ pub(crate) struct World {
     pub(crate) observations: u64,
     /// Observed VMs, by id and epoch. A VM has two entries only if the driver still has it from an earlier placement too.
     pub(crate) vms: BTreeMap<(VmId, Epoch), VmFact>,
-    /// VMs that an event or an op has updated since the running observation began; `None` if none is running.
-    updated_vms: Option<BTreeSet<(VmId, Epoch)>>,
     pub(crate) replicas: BTreeMap<(ResourceId, Epoch), ReplicaFact>,
     pub(crate) heads: BTreeMap<(ResourceId, Epoch), HeadFact>,
     pub(crate) members: BTreeMap<(ResourceId, Epoch), MemberFact>,
@@ -46,6 +44,8 @@ pub(crate) struct World {
     pub(crate) migrations: BTreeMap<(VmId, Epoch), MigrationRun>,
     pub(crate) processor: Option<Processor>,
     removed: BTreeMap<Unit, Removed>,
+    /// Units that an event or an op has updated since the running observation began; `None` if none is running.
+    updated: Option<BTreeSet<(Unit, Epoch)>>,
 }
 
 /// A removal that a driver confirmed. Only this completes an eviction, because a unit that is not observed
@@ -58,21 +58,45 @@ struct Removed {
     confirmed: bool,
 }
 
+/// The unit whose state a fact describes, with the epoch of its placement.
+fn unit_of(fact: &Fact) -> Option<(Unit, Epoch)> {
+    match fact {
+        Fact::Vm(fact) => Some((Unit::Vm(fact.vm), fact.epoch)),
+        Fact::Replica(fact) => Some((Unit::Replica(fact.volume), fact.epoch)),
+        Fact::Head(fact) => Some((Unit::Head(fact.volume), fact.epoch)),
+        Fact::Member(fact) => Some((Unit::Member(fact.database), fact.epoch)),
+        Fact::Instance(fact) => Some((Unit::Instance(fact.key), fact.key.epoch)),
+        Fact::AppSupport(_)
+        | Fact::BuildStored { .. }
+        | Fact::Disk { .. }
+        | Fact::DiskGone { .. }
+        | Fact::Engine { .. }
+        | Fact::ImageDigest { .. }
+        | Fact::ImageGone { .. }
+        | Fact::ImageHeld { .. }
+        | Fact::Migration(_)
+        | Fact::Orphan(_)
+        | Fact::Processor(_)
+        | Fact::UnitGone { .. }
+        | Fact::VmGone { .. } => None,
+    }
+}
+
 impl World {
     pub(crate) fn begin_observation(&mut self) {
-        self.updated_vms = Some(BTreeSet::new());
+        self.updated = Some(BTreeSet::new());
     }
 
-    /// Records a complete observation, except for the VMs that were updated while it ran.
+    /// Records a complete observation, except for the units that were updated while it ran.
     pub(crate) fn observe(&mut self, facts: Vec<Fact>) {
         self.complete = true;
         self.observations += 1;
-        let updated = self.updated_vms.take().unwrap_or_default();
-        self.vms.retain(|key, _| updated.contains(key));
-        self.replicas.clear();
-        self.heads.clear();
-        self.members.clear();
-        self.instances.clear();
+        let updated = self.updated.take().unwrap_or_default();
+        self.vms.retain(|&(id, epoch), _| updated.contains(&(Unit::Vm(id), epoch)));
+        self.replicas.retain(|&(id, epoch), _| updated.contains(&(Unit::Replica(id), epoch)));
+        self.heads.retain(|&(id, epoch), _| updated.contains(&(Unit::Head(id), epoch)));
+        self.members.retain(|&(id, epoch), _| updated.contains(&(Unit::Member(id), epoch)));
+        self.instances.retain(|&key, _| updated.contains(&(Unit::Instance(key), key.epoch)));
         self.app_support = AppSupport::default();
         self.engines.clear();
         self.disks.clear();
@@ -81,7 +105,7 @@ impl World {
         self.orphans.clear();
         for fact in facts {
             match fact {
-                Fact::Vm(fact) if updated.contains(&(fact.vm, fact.epoch)) => {}
+                _ if unit_of(&fact).is_some_and(|unit| updated.contains(&unit)) => {}
                 Fact::Vm(fact) => {
                     self.vms.insert((fact.vm, fact.epoch), fact);
                 }
@@ -150,16 +174,23 @@ impl World {
 
     /// Records one additional fact.
     pub(crate) fn learn(&mut self, fact: Fact) {
-        match fact {
-            // Ignore late events from an instance that is already removed.
-            Fact::Vm(fact) if self.is_removed(Unit::Vm(fact.vm), fact.epoch) => {}
-            Fact::Replica(fact) if self.is_removed(Unit::Replica(fact.volume), fact.epoch) => {}
-            Fact::Head(fact) if self.is_removed(Unit::Head(fact.volume), fact.epoch) => {
-                if fact.run == HeadRun::Closed {
-                    self.closed.insert(fact.volume, fact.epoch);
+        if let Some((unit, epoch)) = unit_of(&fact) {
+            // Ignore late events from a unit that is already removed, except that its head closed gracefully.
+            if self.is_removed(unit, epoch) {
+                if let Fact::Head(HeadFact { volume, run: HeadRun::Closed, .. }) = fact {
+                    self.closed.insert(volume, epoch);
                 }
+                return;
             }
-            Fact::Member(fact) if self.is_removed(Unit::Member(fact.database), fact.epoch) => {}
+            // Ignore an event that is older than the known state.
+            if matches!(&fact, Fact::Head(head) if self.is_overtaken(head)) {
+                return;
+            }
+            if let Some(updated) = &mut self.updated {
+                updated.insert((unit, epoch));
+            }
+        }
+        match fact {
             Fact::Member(fact) => {
                 self.members.insert((fact.database, fact.epoch), fact);
             }
@@ -169,7 +200,6 @@ impl World {
             Fact::Disk { disk, seen } => {
                 self.disks.insert(disk, seen);
             }
-            Fact::Instance(fact) if self.is_removed(Unit::Instance(fact.key), fact.key.epoch) => {}
             Fact::Instance(fact) => drop(self.instances.insert(fact.key, fact.run)),
             Fact::BuildStored { key, content } => drop(self.builds.insert(key, content)),
             Fact::AppSupport(support) => self.app_support = support,
@@ -184,16 +214,11 @@ impl World {
             Fact::Replica(fact) => {
                 self.replicas.insert((fact.volume, fact.epoch), fact);
             }
-            // Ignore an event that is older than the known state.
-            Fact::Head(fact) if self.is_overtaken(&fact) => {}
             Fact::Head(fact) => {
                 self.heads.insert((fact.volume, fact.epoch), fact);
             }
             Fact::UnitGone { unit } => self.forget(unit, Epoch(u64::MAX)),
             Fact::Vm(fact) => {
-                if let Some(updated) = &mut self.updated_vms {
-                    updated.insert((fact.vm, fact.epoch));
-                }
                 self.vms.insert((fact.vm, fact.epoch), fact);
             }
             Fact::VmGone { vm } => self.forget(Unit::Vm(vm), Epoch(u64::MAX)),

@@ -93,6 +93,26 @@ fn about_web(ops: &[Op]) -> Option<&Op> {
 }
 
 #[test]
+fn a_slow_observation_does_not_hide_the_exit_of_a_head_or_a_replica() {
+    let town = town();
+    let mut agent = Agent::new(town.node("n1"));
+    agent.observed(observed(&town, 0));
+    agent.begin_observation();
+    for fact in observed(&town, 0) {
+        if let Fact::Head(head @ HeadFact { volume: DATA, .. }) = fact {
+            agent.noticed(Fact::Head(HeadFact { run: HeadRun::Lost, ..head }));
+        } else if let Fact::Replica(replica @ ReplicaFact { volume: DATA, .. }) = fact {
+            agent.noticed(Fact::Replica(ReplicaFact { is_running: false, ..replica }));
+        }
+    }
+    agent.observed(observed(&town, 0));
+
+    let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
+    assert!(plan.reports.iter().any(|it| matches!(it, Report::HeadLost { volume: DATA, .. })));
+    assert!(plan.ops.iter().any(|it| matches!(it, Op::EnsureReplica(order) if order.volume == DATA)));
+}
+
+#[test]
 fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     let mut town = town();
     let mut agent = Agent::new(town.node("n1"));

@@ -323,15 +323,25 @@ impl State {
         let deleted = || match holding {
             // The VM was deleted before the city recorded holdings, and its node has yet to remove it.
             Holding::Unit(Unit::Vm(vm)) => Some((None, Name::new(vm.to_string()).ok()?)),
-            // The volume was deleted while this backup ran. Its earlier backups on other nodes name its owner.
-            Holding::VolumeBackup(_) if self.level >= Level::FOURTH => {
-                let held = self.nodes.keys().find_map(|at| self.residency.holdings.get(&(*at, holding)))?;
+            // The volume was deleted while this backup ran.
+            Holding::VolumeBackup(volume) => {
+                let held = self.trace_of_volume(volume)?;
                 Some((held.project, held.name.clone()))
             }
             _ => None,
         };
         let Some((project, name)) = self.owner_of(holding).or_else(deleted) else { return };
         self.residency.holdings.insert((node, holding), Held { since, project, name });
+    }
+
+    /// A current or past holding of a volume, which names its owner after its deletion. Always `None` below level 4, whose
+    /// servers do not look for one.
+    pub(crate) fn trace_of_volume(&self, volume: ResourceId) -> Option<&Held> {
+        let kinds = [Holding::VolumeBackup(volume), Holding::Unit(Unit::Replica(volume))];
+        let keys = kinds.iter().flat_map(|kind| self.nodes.keys().map(|node| (*node, *kind)));
+        let current = keys.filter_map(|key| self.residency.holdings.get(&key));
+        let past = self.residency.past_holdings.iter().rev().filter(|it| kinds.contains(&it.holding));
+        current.chain(past.map(|it| &it.held)).next().filter(|_| self.level >= Level::FOURTH)
     }
 
     fn owner_of(&self, holding: Holding) -> Option<(Option<ProjectId>, Name)> {

@@ -53,7 +53,9 @@ pub(super) fn schedule(
         if why.len() > MESSAGE_BYTES_MAX {
             return Err(invalid("volumes", format!("a reason has at most {MESSAGE_BYTES_MAX} bytes")));
         }
-        if old.is_none() {
+        // A volume can be deleted during its first backup. That backup must be recorded, or it would never expire.
+        let was_in_project = || state.trace_of_volume(*volume).is_some_and(|it| it.project == draft.project);
+        if old.is_none() && !was_in_project() {
             is_in_project(state, draft, *volume)?;
         }
         let last = known.last.filter(|last| old.and_then(|old| old.last) != Some(*last));

@@ -360,6 +360,27 @@ fn a_backup_that_ends_after_the_deletion_of_its_volume_is_listed() {
     assert!(matches!(places[..], [CopyPlace::Folder { node: at, .. }] if *at == node), "{places:?}");
 }
 
+#[test]
+fn a_first_backup_that_ends_after_the_deletion_of_its_volume_is_listed_and_expires() {
+    let mut world = World::new();
+    world.run(
+        "init protocol=4
+        raise-level
+        create volume archive
+        copy archive a
+        create backup_schedule nightly keep=1
+        delete volume archive
+        change backup_schedule nightly keep=1 saved=archive on=a",
+    );
+    let (node, volume) = (world.node("a"), created_id("create volume archive"));
+    let state = &world.state;
+    assert!(state.spec_of::<Volume>(volume).is_none());
+    let held = state.holdings_on(node).find(|(it, _)| *it == Holding::VolumeBackup(volume));
+    assert_eq!(held.map(|(_, held)| held.name.as_str()), Some("archive"));
+    let runs_after = |hours: u64| state.schedules_to_run(node, state.time.plus_ms(hours * 3_600_000)).count();
+    assert_eq!([runs_after(23), runs_after(25)], [0, 1]);
+}
+
 /// Seeds a bug: the state machine ignores the projects' data rules while it applies a command.
 #[test]
 fn a_law_that_forgets_its_rules_is_found_out() {

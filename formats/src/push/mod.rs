@@ -19,6 +19,7 @@ use scp_model::app::Scale;
 
 use self::recorded::Record;
 pub use self::{
+    earlier::publishes_written_files,
     mode::{Mode, can_write, persistent_share_mib},
     recorded::RESETTABLE,
     services::{Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, new_password},
@@ -85,7 +86,7 @@ impl Plan {
         let recorded = record.kept.into_iter().chain(prepared.origins.clone()).collect();
         let (mut settings, mode) = (found.settings_under(&stated), Mode::of(prepared, &program, before));
         if let Some(before) = before.filter(|_| mode == Mode::Persistent) {
-            if earlier::publishes_written_files(&before.program, &program)
+            if publishes_written_files(&before.program, &program)
                 && !prepared.origins.contains_key("document_root")
             {
                 return Err(Error::settings(

@@ -7,24 +7,45 @@ use scp_model::{
     app::{App, Template, status::Release},
     database::Database,
 };
-use scp_state::State;
+use scp_package::push::publishes_written_files;
+use scp_state::{State, apps::AppRecord};
 
 /// The template after a rollback to a release; 0 stands for the previous one.
 pub(super) fn template(state: &State, app: &App, number: u64) -> Result<Template, String> {
     let key = app.site.subdomain.as_ref().and_then(|label| state.derived.resources.subdomains.get(label));
     let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
-    let (name, now) = (&record.resource.name, &app.template);
+    let (number, template) = choose(state, record, &app.template, number)?;
+    let live = record.status.live.and_then(|live| record.status.releases.get(&live));
+    let writer = live.map(|it| &it.template).filter(|it| it.persistence.is_some());
+    if writer.is_some_and(|it| publishes_written_files(&(&it.program).into(), &(&template.program).into())) {
+        let name = &record.resource.name;
+        return Err(format!(
+            "release {number} would publish the files that the application has written, because its runtime or document \
+             root differs. Push its package again, or return to its data too: scpctl app rollback {name} {number} --with-data"
+        ));
+    }
+    Ok(template)
+}
+
+/// The number of the release to return to, and the resulting template.
+fn choose(
+    state: &State,
+    record: AppRecord<'_>,
+    now: &Template,
+    number: u64,
+) -> Result<(u64, Template), String> {
+    let name = &record.resource.name;
     let list = format!("scpctl app releases {name}");
     let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
     if number != 0 {
         let found = were_live.find(|(it, _)| **it == number);
         let missing = || format!("release {number} was never live, or is not kept: {list}");
-        return found.map(|(_, release)| restored(state, now, release)).ok_or_else(missing);
+        return found.map(|(_, release)| (number, restored(state, now, release))).ok_or_else(missing);
     }
     let previous =
         were_live.find(|(_, it)| Template { restarts: now.restarts, ..it.template.clone() } != *now);
     let (number, previous) = previous.ok_or_else(|| format!("no other release was live: {list}"))?;
-    Some(restored(state, now, previous)).filter(|restored| restored != now).ok_or_else(|| {
+    Some((*number, restored(state, now, previous))).filter(|(_, restored)| restored != now).ok_or_else(|| {
         format!(
             "release {number} differs only in its size, shares or databases, which this rollback would keep. \
              For older code, give the number of its release: {list}"

@@ -150,6 +150,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Runtimes, "bind9", "a DNS server for tests of ACME"),
     (Step::Runtimes, "bind9-dnsutils", "writes and reads the records of DNS-01 challenges"),
     (Step::Runtimes, "composer", "installs PHP's dependencies"),
+    (Step::Runtimes, "dbconfig-sqlite3", "lets glewlwyd be installed without a database server"),
     (Step::Runtimes, "default-jdk-headless", "the Java runtime, and compiles the servlets of tests"),
     (Step::Runtimes, "docker-registry", "a registry of OCI images for tests"),
     (Step::Runtimes, "glewlwyd", "an OpenID provider for tests"),

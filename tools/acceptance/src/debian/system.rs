@@ -19,8 +19,7 @@ use crate::{
 /// What tests and demos use on a server beside the packages of [`Step::Servers`].
 const TOOLS: &str = "binutils,ca-certificates,jq,kmod,libnss-myhostname,openssl,python3-venv";
 /// What the CLI test tables also use on a server, beside the packages of [`Step::Runtimes`].
-/// `dbconfig-no-thanks` keeps the package `glewlwyd` from setting up a database.
-const TABLE_TOOLS: [&str; 4] = ["cpio", "dbconfig-no-thanks", "mtools", "xorriso"];
+const TABLE_TOOLS: [&str; 3] = ["cpio", "mtools", "xorriso"];
 
 /// Returns a directory with Debian 13 and everything that the CLI test tables use on a server.
 pub fn debian_13_for_tables() -> Result<PathBuf> {

@@ -11,7 +11,7 @@ use scp_model::{
     network::node::{Entrance, ForwardProtocol, NetNumber, Policy, Protocol, Router, Rule, Source},
 };
 
-use super::{Ruleset, router::rules};
+use super::{Chain, Ruleset, router::rules};
 use crate::{golden::shop, tools};
 
 /// Number of cases, each of which runs nft six times.
@@ -90,4 +90,15 @@ fn small_changes_give_what_a_new_start_gives() {
         Ok(())
     });
     tested.unwrap_or_else(|error| panic!("{error}"));
+}
+
+#[test]
+fn a_new_rule_can_jump_to_a_new_chain_whose_name_sorts_later() {
+    let old = rules(&shop(), 1450);
+    let mut new = old.clone();
+    for table in new.0.values_mut() {
+        table.chain("caller", Chain::new(vec!["jump target".into()]));
+        table.chain("target", Chain::new(vec!["accept".into()]));
+    }
+    assert_eq!(listed(&[&old.whole(), &new.changes(&old)]), listed(&[&new.whole()]));
 }

@@ -122,13 +122,14 @@ impl Ruleset {
 const WRITES: &str = "a string takes all";
 
 impl Table {
-    /// Writes the changes from `old`. New chains are added before the elements that jump to them, and old
+    /// Writes the changes from `old`. New chains are added before the rules and elements that jump to them, and old
     /// ones are deleted afterwards.
     fn changes(&self, old: &Self, table: &str, text: &mut String) {
         let mut say = |line: String| writeln!(text, "{line}").expect(WRITES);
         let new_sets = self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name));
         new_sets.for_each(|(name, set)| say(format!("add {} {table} {name} {{ {}; }}", set.word, set.of)));
-        for (name, chain) in self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain)) {
+        let changed = self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain));
+        for (name, chain) in changed.clone() {
             match old.chains.contains_key(name) {
                 true => say(format!("flush chain {table} {name}")),
                 false => {
@@ -136,6 +137,8 @@ impl Table {
                     say(format!("add chain {table} {name}{hook}"));
                 }
             }
+        }
+        for (name, chain) in changed {
             chain.rules.iter().for_each(|rule| say(format!("add rule {table} {name} {rule}")));
         }
         let none = Entries::new();

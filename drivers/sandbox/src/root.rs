@@ -40,10 +40,11 @@ impl Root {
 }
 
 /// Directories, with the modes that runc gives to what is mounted on them.
-const DIRECTORIES: [(&str, u32); 12] = [
+const DIRECTORIES: [(&str, u32); 13] = [
     ("data", 0o755),
     ("dev", 0o755),
     ("etc", 0o755),
+    ("etc/ssl", 0o755),
     ("proc", 0o755),
     ("run", 0o1777),
     ("sys", 0o755),
@@ -69,16 +70,16 @@ pub(crate) const PIECES: [&str; 8] = [
 
 const DIRECTORY_PIECES: [&str; 3] = ["alternatives", "ssl/certs", "ld.so.conf.d"];
 
+/// Creates the root, or restores its files and their modes. `scpd` closes its files to other users when it starts, and runc
+/// cannot mount on a directory that the sandbox's user cannot read.
 pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
     // Take a lock, because sandboxes start on several threads concurrently.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _turn = lock(&TURN);
     let root = run.join("root");
-    fs::create_dir_all(&root)?;
-    fs::set_permissions(&root, fs::Permissions::from_mode(0o755))?;
+    ensure_directory(&root, 0o755)?;
     for (directory, mode) in DIRECTORIES {
-        fs::create_dir_all(root.join(directory))?;
-        fs::set_permissions(root.join(directory), fs::Permissions::from_mode(mode))?;
+        ensure_directory(&root.join(directory), mode)?;
     }
     for link in LINKS {
         if fs::symlink_metadata(root.join(link)).is_err() {
@@ -87,11 +88,9 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
     }
     for piece in PIECES {
         let to = root.join("etc").join(piece);
-        fs::create_dir_all(to.parent().unwrap_or(&root))?;
         match DIRECTORY_PIECES.contains(&piece) {
-            true => fs::create_dir_all(&to)?,
-            false if to.exists() => {}
-            false => fs::write(&to, "")?,
+            true => ensure_directory(&to, 0o755)?,
+            false => ensure_file(&to, "")?,
         }
     }
     let files = [
@@ -109,11 +108,38 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
         ),
     ];
     for (name, text) in files {
-        let path = root.join("etc").join(name);
-        // Write only on a change, because running sandboxes may be reading the file.
-        if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
-            fs::write(path, text)?;
-        }
+        ensure_file(&root.join("etc").join(name), &text)?;
     }
     Ok(root)
+}
+
+fn ensure_directory(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}
+
+fn ensure_file(path: &Path, text: &str) -> io::Result<()> {
+    // Write only on a change, because running sandboxes may be reading the file.
+    if fs::read_to_string(path).ok().as_deref() != Some(text) {
+        fs::write(path, text)?;
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_root_that_was_closed_to_other_users_is_readable_again() {
+        let run = tempfile::tempdir().unwrap();
+        let root = ensure(run.path()).unwrap();
+        let closed = || Command::new("find").arg(&root).args(["!", "-perm", "-o=r"]).output().unwrap().stdout;
+        Command::new("chmod").args(["-R", "go-rw"]).arg(&root).status().unwrap();
+        assert!(!closed().is_empty());
+        ensure(run.path()).unwrap();
+        assert_eq!(String::from_utf8_lossy(&closed()), "");
+    }
 }

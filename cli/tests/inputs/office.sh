@@ -19,7 +19,8 @@ moved_in_image() {
     mkdir -p www/cgi-bin added/etc && head -c 1M /dev/urandom >www/block && cp moved-in.sh added || return
     printf '#!/bin/sh\necho\nfor n in $(seq 100); do echo $n && cat ../block; done\n' >www/cgi-bin/large && chmod +x www/cgi-bin/large
     printf '::once:/bin/sh /moved-in.sh\n' >added/etc/inittab
-    tar -chf software.tar www /usr/sbin/keepalived $(ldd /usr/sbin/keepalived | grep -o '/[^ ]*') &&
+    # Debian 13's keepalived does not start without the file of its build options.
+    tar -chf software.tar www /usr/sbin/keepalived $(dpkg -L keepalived | grep config-opts) $(ldd /usr/sbin/keepalived | grep -o '/[^ ]*') &&
         tar -xf "$FOREIGN_OVA" && qemu-img convert registry-disk1.vmdk "$1" && mcopy -i "$1@@1M" ::initrd . &&
         (cd added && find . | cpio --quiet --create --format=newc | gzip) >>initrd &&
         mcopy -o -i "$1@@1M" initrd software.tar :: && finished "$1"

@@ -198,7 +198,7 @@ impl Server {
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
         let anchor = self.anchor().with_context(|| format!("server {} is off", self.name))?;
         let mut command = Command::new("nsenter");
-        command.args(["--target", &anchor.to_string(), "--net", "--mount", "--uts", "--wd=/", "--"]);
+        command.args(["--target", &anchor.to_string(), "--net", "--mount", "--uts", "--"]);
         command.arg(program);
         Ok(command)
     }

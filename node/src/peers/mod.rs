@@ -1,6 +1,7 @@
 //! Requests between the nodes of a city, and what each node knows about the others.
 
 pub mod contacts;
+pub(crate) mod disk_capacity;
 pub mod facts;
 pub mod finder;
 pub mod follow;

@@ -55,12 +55,9 @@ impl Service for ProfileUpdates {
     const RETRY: Duration = Duration::from_secs(30);
 
     async fn reconcile(&mut self) -> Result<()> {
-        let outcome = match self.profile.outdated(&self.profile.proposer.published.state()) {
-            Some(profile) => self.profile.update(profile).await,
-            None => Ok(()),
-        };
+        let outcome = self.profile.publish().await;
         self.has_failed = outcome.is_err();
-        outcome.context("the city has not accepted this server's new profile")
+        outcome
     }
 
     async fn wait(&mut self) {
@@ -77,6 +74,12 @@ impl Service for ProfileUpdates {
 impl Profile {
     pub fn into_service(self) -> ProfileUpdates {
         ProfileUpdates { applied: self.proposer.published.applied(), profile: self, has_failed: false }
+    }
+
+    /// Updates the profile in the state, if it is outdated.
+    pub(crate) async fn publish(&self) -> Result<()> {
+        let Some(profile) = self.outdated(&self.proposer.published.state()) else { return Ok(()) };
+        self.update(profile).await.context("the city has not accepted this server's new profile")
     }
 
     /// Returns the node's actual profile if it differs from the one in the state.

@@ -4,7 +4,12 @@
 //! The mesh starts before Raft, which uses it as its transport; the service answers "starting" until all
 //! parts are up. At shutdown, leadership is handed over first, and then the listeners close.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use anyhow::{Context, Result, bail};
 use axum::Router;
@@ -42,6 +47,7 @@ use crate::{
     log_owner,
     machine::Published,
     networks::NetworkProbes,
+    peers::disk_capacity::{DiskCapacity, with_capacity},
     profile::{self, Profile},
     proposer::Proposer,
     renewal::Renewal,
@@ -269,9 +275,10 @@ fn name(config: &Config) -> String {
 /// The services that every node runs.
 fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, audit: Option<Arc<Archive>>) {
     let (proposer, data_dir) = (&core.proposer, &start.config.data_dir);
-    let profile = Profile {
+    let disk_mib = Arc::new(AtomicU64::new(start.server.capacity.disk_mib));
+    let profile = || Profile {
         proposer: proposer.clone(),
-        truth: profile::truth(start.server.clone(), start.config.clone()),
+        truth: with_capacity(profile::truth(start.server.clone(), start.config.clone()), disk_mib.clone()),
         compute: start.server.compute.clone(),
     };
     let alerts = Alerts {
@@ -284,7 +291,8 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         after_s: start.config.alert_after_s,
     };
     crate::encryption::start_services(core, &start.server.custody);
-    core.start_service(profile.into_service());
+    core.start_service(profile().into_service());
+    core.start_service(DiskCapacity::new(profile(), disk_mib.clone(), data_dir.clone()));
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });

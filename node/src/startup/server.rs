@@ -46,6 +46,7 @@ pub struct Server {
     pub chunks: Arc<MeshChunks>,
     /// How the server runs VMs. A missing hypervisor may appear later.
     pub compute: watch::Receiver<Compute>,
+    /// The server's resources when `scpd` started.
     pub capacity: Resources,
     pub release: Release,
     /// Holds the city's secret for encryption at rest. It is kept here so that it survives a restart of the
@@ -148,8 +149,12 @@ fn reserved(config: &Config, capacity: Resources) -> Resources {
     Resources {
         vcpus: 0,
         memory_mib: config.reserved_memory_mib.unwrap_or(default_mib).min(capacity.memory_mib / 4),
-        disk_mib: RESERVED_DISK_MIB.min(capacity.disk_mib / 4),
+        disk_mib: reserved_disk_mib(capacity.disk_mib),
     }
+}
+
+pub(crate) fn reserved_disk_mib(capacity_mib: u64) -> u64 {
+    RESERVED_DISK_MIB.min(capacity_mib / 4)
 }
 
 /// Opens the driver for volume replicas, and for the heads of volumes whose VMs run here.

@@ -74,6 +74,24 @@ fn an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing() {
     });
 }
 
+#[test]
+fn a_file_system_that_has_grown_is_offered_without_a_restart() {
+    alone("disks::a_file_system_that_has_grown_is_offered_without_a_restart", async || {
+        let (site, dir) = (Site::new(), TempDir::new().expect("a directory"));
+        let data_dir = site.config(1, &dir).data_dir;
+        small_disk(&data_dir, 1024);
+        let server = site.found(site.server_in(dir, 1, Arc::new(SystemClock)).await).await;
+        let cluster = cluster(&server);
+        let capacity_mib = async || {
+            let state = cluster.read(Consistency::Linearizable).await.expect("it has a quorum").state;
+            state.nodes[&cluster.node()].profile.capacity.disk_mib
+        };
+        assert!(capacity_mib().await <= 1024);
+        run("mount", &["-o", "remount,size=4096m", data_dir.to_str().expect("UTF-8")]);
+        eventually("the capacity has grown", async || (4000..=4096).contains(&capacity_mib().await)).await;
+    });
+}
+
 /// Grows the Raft log by 256 KiB, with a command that the state machine rejects.
 async fn chatter(cluster: &dyn Cluster) {
     let command = Command::CreateKeypair(CreateKeypair {

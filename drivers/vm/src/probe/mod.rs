@@ -194,17 +194,28 @@ async fn qemu_version() -> Result<String, String> {
     said.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
 }
 
-/// This server's physical resources. For the file system that holds `dir`, the free space and the space used
-/// by `dir` itself count; what others use is not ours to allocate.
+/// This server's physical resources, with the disk that holds `dir`.
 pub fn resources(dir: &Path) -> io::Result<Resources> {
     let vcpus = std::thread::available_parallelism()?.get() as u64;
     let meminfo = fs::read_to_string("/proc/meminfo")?;
     let memory_kib = memory_total_kib(&meminfo)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/meminfo has no MemTotal"))?;
+    Ok(Resources { vcpus, memory_mib: memory_kib >> 10, disk_mib: disk_mib(dir)? })
+}
+
+/// The free space of the file system that holds `dir`, plus the space used by `dir` itself. What others use is not ours to
+/// allocate.
+pub fn disk_mib(dir: &Path) -> io::Result<u64> {
+    let free_before = free_mib(dir)?;
+    let ours = used_bytes(dir, &mut BTreeSet::new())? >> 20;
+    // A file that is written or deleted during the count must not count as both used and free.
+    Ok(free_before.min(free_mib(dir)?) + ours)
+}
+
+/// The free space of the file system that holds `dir`.
+pub fn free_mib(dir: &Path) -> io::Result<u64> {
     let volume = rustix::fs::statvfs(dir)?;
-    let free = volume.f_bavail.saturating_mul(volume.f_frsize);
-    let ours = used_bytes(dir, &mut BTreeSet::new())?;
-    Ok(Resources { vcpus, memory_mib: memory_kib >> 10, disk_mib: free.saturating_add(ours) >> 20 })
+    Ok(volume.f_bavail.saturating_mul(volume.f_frsize) >> 20)
 }
 
 fn memory_total_kib(meminfo: &str) -> Option<u64> {

@@ -37,6 +37,7 @@ ruby_package() { mkdir -p "$1" && echo 'run ->(_) { [200, {}, ["Ruby #{RUBY_VERS
 # apt_change PACKAGE FROM TO: asks the hook that apt runs before it changes anything.
 apt_change() { echo "$1 $2 < $3 **REMOVE**" | "$HERE/../../../debian/check-engines"; }
 host_release() { dpkg-query -W -f '${Version}' base-files; }
+host_php() { php -r 'echo PHP_MAJOR_VERSION, ".", PHP_MINOR_VERSION;'; }
 
 # fill_versioned DATABASE: a table that 11.8 must rebuild, and that fits on the disk once but not twice.
 fill_versioned() {

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::storage::health::Requests;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_SAMPLES: u32 = 5;
 /// CPU time per interval that counts as working. The timers of an idle engine take far less.
 const WORKING_CPU_TIME: Duration = Duration::from_millis(20);
 /// An engine that does nothing for this long is not working on a statement or on its shutdown.
@@ -69,11 +70,9 @@ impl Vitals {
         })
     }
 
-    /// Whether the kernel's counters show no CPU or disk activity of the engine for a second.
+    /// Whether the kernel's counters show no CPU or disk activity of the engine for one of the next few seconds.
     pub(crate) async fn is_idle(&self) -> bool {
-        let before = self.sample();
-        sleep(SAMPLE_INTERVAL).await;
-        self.sample().zip(before).is_some_and(|(now, before)| !now.shows_work_since(&before))
+        has_idle_interval(|| self.sample()).await
     }
 
     /// Waits for `work` as long as the engine makes progress, but at most `limit`. Progress is not sampled if
@@ -96,6 +95,21 @@ impl Vitals {
             }
         }
     }
+}
+
+/// Whether one of [`IDLE_SAMPLES`] consecutive intervals shows no work. A single interval would prove little: even a hung
+/// engine's disk gets a request every few seconds, and its timers wake a thread.
+async fn has_idle_interval(mut sample: impl FnMut() -> Option<Sample>) -> bool {
+    let mut before = sample();
+    for _ in 0..IDLE_SAMPLES {
+        sleep(SAMPLE_INTERVAL).await;
+        let now = sample();
+        if now.zip(before).is_some_and(|(now, before)| !now.shows_work_since(&before)) {
+            return true;
+        }
+        before = now;
+    }
+    false
 }
 
 /// Returns when the samples show no progress for `limit`. Samples are counted instead of time, so that a
@@ -155,5 +169,26 @@ mod tests {
         assert_eq!(seconds_until_stalled(|it, at| it.requests.completed = at.min(200)).await, 205);
         assert_eq!(seconds_until_stalled(|it, at| it.requests.in_flight = (at <= 30).into()).await, 35);
         assert_eq!(seconds_until_stalled(|it, _| it.cpu_time += SAMPLE_INTERVAL).await, 600);
+    }
+
+    async fn is_idle_with(change: impl Fn(&mut Sample, u64)) -> bool {
+        let (start, mut sample) = (Instant::now(), Sample::default());
+        has_idle_interval(|| {
+            change(&mut sample, start.elapsed().as_secs());
+            Some(sample)
+        })
+        .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_periodic_write_does_not_hide_an_idle_engine_and_steady_work_is_never_idle() {
+        for phase in 0..5 {
+            assert!(is_idle_with(|it, at| it.requests.completed = (at + phase) / 5).await, "{phase}");
+        }
+        assert!(!is_idle_with(|it, at| it.requests.completed = at).await);
+        assert!(!is_idle_with(|it, _| it.requests.in_flight = 1).await);
+        assert!(!is_idle_with(|it, _| it.is_runnable = true).await);
+        assert!(!is_idle_with(|it, _| it.cpu_time += SAMPLE_INTERVAL).await);
+        assert!(!has_idle_interval(|| None).await);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   scpd exits, the server is up    the kernel refuses the connection: the VMs still run
+//!   scpd hangs, the server is up    the kernel accepts and queues the connection: the VMs still run
 //!   the server loses power          no answer: the VMs are lost
 //! ```
 //! A server announces a graceful reboot beforehand; its VMs then stay assigned to it as if it were up.
@@ -10,7 +11,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::ErrorKind,
+    io::{self, ErrorKind},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -22,7 +23,10 @@ use scp_model::{
     node::{GRACE_MS, Liveness, Node},
 };
 use scp_state::State;
-use tokio::{net::TcpStream, time::Instant};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::Instant,
+};
 
 /// A node's server is probed after this much silence. That is long before the node is declared down, so the
 /// result is ready by then.
@@ -38,6 +42,18 @@ const GONE_AFTER: Duration = Duration::from_millis(1_500);
 /// Maximum gap between the leader's checks, which run several times a second. A longer gap means that it was
 /// stalled or not the leader.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Length of the HTTPS port's accept queue: the default of `net.core.somaxconn`. A kernel ignores connections to
+/// a full queue, so the queue of a hung `scpd` must hold all probes of [`GRACE_MS`], and its clients' connections.
+const BACKLOG: u32 = 4096;
+
+/// Opens the HTTPS port, which the leader probes.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
 
 /// Probes the kernel of the server at an address.
 pub type AskKernel = Arc<dyn Fn(NodeId, SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
@@ -164,11 +180,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_kernel_answers_whether_or_not_anybody_listens() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         assert!(kernel_answers(address).await, "somebody listens");
         drop(listener);
         assert!(kernel_answers(address).await, "the connection is refused");
         assert!(!by_tcp()(NodeId(1), address).await, "loopback says nothing about a server");
+    }
+
+    #[tokio::test]
+    async fn the_kernel_of_a_hung_scpd_answers_for_the_whole_grace_period() {
+        let listener = listen(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        for probe in 0..u128::from(GRACE_MS) / INTERVAL.as_millis() {
+            assert!(kernel_answers(address).await, "probe {probe} has no answer");
+        }
     }
 }

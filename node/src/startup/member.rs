@@ -21,7 +21,7 @@ use scp_cluster::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};
-use tokio::{net::TcpListener, sync::watch, time::Instant};
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     alerts::{Alerts, post::Post},
@@ -97,7 +97,7 @@ impl Member {
     pub async fn start(start: Start) -> Result<Self> {
         let address = start.config.api_address;
         let listener =
-            TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+            server_checks::listen(address).with_context(|| format!("cannot listen on {address}"))?;
         let published = Published::default();
         crate::encryption::follow(published.clone(), &start.server.custody);
         crate::outbound::follow(published.clone(), start.server.custody.keyring());

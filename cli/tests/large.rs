@@ -9,7 +9,7 @@ use scp_servers::Options;
 
 const SIZE_MIB_DEFAULT: u64 = 2048;
 /// The members, backups, restores and dumps of a database take at least this multiple of its size.
-const SPACE_FACTOR: u64 = 20;
+const SPACE_FACTOR: u64 = 28;
 
 fn play(engine_table: &str) {
     let size_mib = std::env::var("SCP_LARGE_MIB").map_or(SIZE_MIB_DEFAULT, |text| text.parse().unwrap());

@@ -21,6 +21,8 @@ use crate::{args::Chaos, chaos, test};
 const SCENARIOS: &str = "chaos/nightly";
 /// Name of the one scenario that is a table-driven test in `cli/tests/inputs`, rather than a chaos scenario.
 const LARGE: &str = "large";
+/// Environment variables that change neither what a step tests nor its result.
+const NEUTRAL_VARIABLES: [&str; 2] = ["SCP_RUN", "SCP_DEBIAN_HOLD"];
 
 /// Runs the named steps and scenarios, or all. With `since`, skips those that have passed on that commit or a later one.
 pub fn nightly(options: &Chaos, since: Option<&str>) -> Result<()> {
@@ -63,8 +65,9 @@ fn names() -> Result<Vec<String>> {
 /// The commit that a step is about to test in full, or the reason why its result would prove nothing about a commit.
 fn commit_under_test(results: &Results, options: &Chaos) -> Result<String> {
     ensure!(!options.short, "--short omits parts of a scenario");
-    let mut variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    if let Some(name) = variables.find(|name| name.starts_with("SCP_") && name != "SCP_RUN") {
+    let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let mut ours = variables.filter(|name| name.starts_with("SCP_"));
+    if let Some(name) = ours.find(|name| !NEUTRAL_VARIABLES.contains(&name.as_str())) {
         bail!("{name} can change what is tested");
     }
     results.clean_commit()

@@ -40,6 +40,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for a project's key. It can be briefly missing: it is created only when the project's
 /// first volume is placed, and a restarted node must first obtain the city's secret.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
+/// Pause between attempts to create a project's key. An attempt needs the city's secret, which a server lacks for a
+/// moment after it starts, and after every new distribution of shares.
+const KEY_RETRY: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 struct Peers {
@@ -83,6 +86,13 @@ impl City for Peers {
 }
 
 impl Peers {
+    async fn create_missing_key(&self, project: ProjectId) {
+        if !self.proposer.published.state().keys.projects.contains_key(&project) {
+            // Ignore a failure: another server may have created the key first.
+            let _ = self.custody.add_project_key(self, project).await;
+        }
+    }
+
     /// Waits until `has_changed` is true for the state, but at most for [`CHECK_INTERVAL`].
     async fn until(&self, has_changed: impl Fn(&State) -> bool) {
         let mut applied = self.proposer.published.applied();
@@ -121,15 +131,23 @@ pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
     KeyStanding { is_locked: !custody.is_unlocked(dealing), share_fault }
 }
 
-/// Creates a project's key if it has none, and waits briefly for it. On a server without the city's secret,
-/// the key never arrives.
+/// Creates a project's key if it has none, and waits briefly for it. On a server that stays without the city's
+/// secret, the key never arrives.
 pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, project: ProjectId) {
-    if !proposer.published.state().keys.projects.contains_key(&project) {
-        let peers = Peers { proposer: proposer.clone(), custody: custody.clone() };
-        // Ignore a failure: another server may have created the key first.
-        let _ = custody.add_project_key(&peers, project).await;
+    let (peers, keyring) =
+        (Peers { proposer: proposer.clone(), custody: custody.clone() }, custody.keyring());
+    peers.create_missing_key(project).await;
+    let retries = async {
+        loop {
+            sleep(KEY_RETRY).await;
+            peers.create_missing_key(project).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = timeout(KEY_WITHIN, keyring.wait_for(project)) => {}
+        () = retries => {}
     }
-    let _ = timeout(KEY_WITHIN, custody.keyring().wait_for(project)).await;
 }
 
 /// Connects the keyring to the node's state. Call it before any entry is applied.

@@ -51,7 +51,7 @@ const TRY_WITHIN: Duration = Duration::from_millis(500);
 const REQUEST_WITHIN: Duration = Duration::from_secs(20);
 /// Timeout of a login, whose password hash is deliberately slow.
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
-/// Number of attempts after which the refusal of a token is final.
+/// Number of logins within one request after which the refusal of a token is final.
 const LOGINS_MAX: u32 = 20;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -219,7 +219,7 @@ impl Shared {
     {
         let first = self.next();
         let deadline = Instant::now() + REQUEST_WITHIN;
-        let (mut tries, mut was_sent) = (0, false);
+        let (mut tries, mut logins, mut was_sent) = (0, 0, false);
         loop {
             let begun = self.clock.now();
             let client = {
@@ -232,7 +232,8 @@ impl Shared {
                 match request(client.clone().with_token(&token), tries).await {
                     Ok(answer) => return (Outcome::Answered(answer), begun, tries + 1),
                     Err(ClientError::Unreachable { .. }) => {}
-                    Err(error) if is_stranger(&error) && tries < LOGINS_MAX => {
+                    Err(error) if is_stranger(&error) && logins < LOGINS_MAX => {
+                        logins += 1;
                         self.log_in(&client, &token).await;
                     }
                     Err(error) if is_refusal(&error) => {

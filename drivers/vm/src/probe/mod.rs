@@ -9,8 +9,9 @@
 //! else, guest succeeds under tcg ──────────────▶ Tcg
 //! else ────────────────────────────────────────▶ no VMs, and why
 //! ```
-//! A success is cached in `probe.json` for this kernel and QEMU. A failure of kvm is not: it is probed again at each start, and
-//! a guest that runs out of time gets a second, longer try. Configuration overrides the probe.
+//! A success is cached in `probe.json` for this kernel and QEMU. A failure of kvm is not: it is probed again at each start.
+//! A guest that runs out of time gets a second, longer try, unless kvm has failed here before: `scpd` waits for the probe, and
+//! both tries take almost all the time that an upgrade allows for a start. Configuration overrides the probe.
 //!
 //! This guest detects failures that a real-mode boot sector would miss. On the server where ordinary kernels
 //! hang, printing from real mode works under kvm (in 3.8 s; 0.16 s under tcg), `-cpu host` makes QEMU
@@ -90,13 +91,16 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     let memory = dir.join("probe.json");
     let (kernel, qemu) = (kernel(), qemu_version().await?);
     let kvm_device = Path::new("/dev/kvm").exists();
-    let known =
-        recall(&memory).filter(|it| (&it.kernel, &it.qemu, it.kvm_device) == (&kernel, &qemu, kvm_device));
+    let previous = recall(&memory);
+    let failed_before =
+        previous.as_ref().is_some_and(|it| it.kvm_device && it.accelerator == Accelerator::Tcg);
+    let known = previous.filter(|it| (&it.kernel, &it.qemu, it.kvm_device) == (&kernel, &qemu, kvm_device));
     if known.as_ref().is_some_and(|it| it.accelerator == Accelerator::Kvm) {
         return Ok(Accelerator::Kvm);
     }
     let disk = guest_disk(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let kvm = match kvm_device {
+        true if failed_before => run_guest(&disk, Accelerator::Kvm, KVM_DEADLINE).await,
         true => try_kvm(&disk).await,
         false => Err("there is no /dev/kvm; is virtualisation switched on in the firmware?".into()),
     };
@@ -287,11 +291,12 @@ mod tests {
         let memory = dir.path().join("probe.json");
         let known = recall(&memory).expect("it is remembered");
         assert_eq!(known.why.is_none(), first == Compute::Kvm, "{known:?}");
-        // A failure of kvm is probed again.
+        // A failure of kvm is probed again, without the longer try.
         let why = Some("an earlier failure".to_owned());
         remember(&memory, &Remembered { accelerator: Accelerator::Tcg, why, ..known.clone() })
             .expect("writes");
-        assert_eq!(compute(&config(dir.path(), None)).await, Ok(first.clone()));
+        let probed = tokio::time::timeout(KVM_DEADLINE * 4, compute(&config(dir.path(), None))).await;
+        assert_eq!(probed, Ok(Ok(first.clone())));
         assert_eq!(recall(&memory).map(|it| it.why == Some("an earlier failure".into())), Some(false));
         // A success is not probed again.
         let other = Accelerator::Kvm;

@@ -54,4 +54,8 @@ for (const body of functions.filter((it) => /&mut Warnings|fn \w*clause\(|Observ
     for (const run of runs(unquote(text))) if (!known.includes(run)) faults.push(`${TEMPLATES} lacks "${run}"`);
 }
 
+// Without templates of their own, these match `{name*} does not answer`, and their subject stays English.
+for (const [, text] of sources.matchAll(/"((?:the|its) [\w' ]+ does not answer)"/g))
+  if (!known.includes(text)) faults.push(`${TEMPLATES} lacks "${text}"`);
+
 assert.ok(faults.length === 0, `see docs/guides/change-the-console.md:\n${faults.join("\n")}`);

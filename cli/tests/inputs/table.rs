@@ -104,7 +104,7 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
     .unwrap();
     let mut differing = 0;
     for name in tables {
-        let table = std::fs::read_to_string(format!("{HERE}/{name}.txt")).unwrap();
+        let table = std::fs::read_to_string(Path::new(HERE).join(format!("{name}.txt"))).unwrap();
         for row in rows(&table) {
             let began = now();
             let output = row.run(city.server(row.server).unwrap(), &folder, size_mib);

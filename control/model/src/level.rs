@@ -10,6 +10,7 @@
 //! | 2 | release 0.2 | version 3 | version 2 |
 //! | 3 | release 0.3 | version 4 | version 3 |
 //! | 4 | release 0.4 | version 5 | version 4 |
+//! | 5 | release 0.5 | version 6 | version 5 |
 //!
 //! Both versions increase with the level. A binary that finds a version above those it knows can therefore distinguish
 //! "written by a newer release" from "damaged", although it cannot read the contents.
@@ -32,6 +33,8 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// The formats of release 0.4.
     pub const FOURTH: Self = Self(4);
+    /// The formats of release 0.5.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this release can read.
     pub const KNOWN: Self = Self(PROTOCOL);
 

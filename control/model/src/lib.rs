@@ -104,7 +104,7 @@ pub struct Answer {
 
 /// The protocol version between nodes, which is the highest format [`Level`] that this release can read. It
 /// is raised at most once per release, with the first change that the previous release cannot read.
-pub const PROTOCOL: u32 = 4;
+pub const PROTOCOL: u32 = 5;
 /// Maximum difference between the protocol versions of a city's nodes. A rolling upgrade mixes only two
 /// consecutive versions.
 pub const PROTOCOL_DISTANCE_MAX: u32 = 1;

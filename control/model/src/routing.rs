@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, network::IpRange, site::Monitor, staff::Access,
+    Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, network::IpRange, site::Monitor, staff::AccessRule,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct Routing {
 pub struct RestrictedSite {
     pub owner: ResourceId,
     pub pool: String,
-    pub access: Access,
+    pub access: AccessRule,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, staff::Access};
+use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, staff::AccessRule};
 
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct Site {
     pub allows_http: bool,
     /// The access rule for all of the site's host names.
     #[serde(default, with = "Since::<4>")]
-    pub access: Access,
+    pub access: AccessRule,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -15,14 +15,14 @@ pub const LOGIN_LABEL: &str = "scp-login";
 
 /// Who may reach a site. A request must meet each condition that is not empty, so the default admits everybody.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct AccessRule {
     /// Requires a login as a member of one of these directory groups.
     pub groups: BTreeSet<String>,
     /// Requires a client address in one of these networks.
     pub networks: BTreeSet<IpRange>,
 }
 
-impl Access {
+impl AccessRule {
     pub fn is_public(&self) -> bool {
         self.groups.is_empty() && self.networks.is_empty()
     }

@@ -31,9 +31,6 @@ const NAMESAKES: [(&str, &str); 7] = [
     ("staff.rs", "Person"),
 ];
 
-/// A struct that is stored from level 4 on and has the name of a released enum. It must be renamed before that level is frozen.
-const UNRELEASED_NAMESAKE: (&str, &str) = ("staff.rs", "Access");
-
 /// A field of a struct or a variant of an enum.
 #[derive(Debug, Clone, PartialEq)]
 struct Member {
@@ -124,10 +121,7 @@ fn declared_below(dir: &Path, released: u32) -> Vec<(String, Type)> {
         if path.is_dir() {
             types.extend(declared_below(&path, released));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let unreleased = (released < Level::FOURTH.0).then_some(UNRELEASED_NAMESAKE);
-            let is_namesake = |name: &str| {
-                NAMESAKES.into_iter().chain(unreleased).any(|it| path.ends_with(it.0) && name == it.1)
-            };
+            let is_namesake = |name: &str| NAMESAKES.iter().any(|it| path.ends_with(it.0) && name == it.1);
             let found = declared(&fs::read_to_string(&path).unwrap(), released);
             types.extend(found.into_iter().filter(|(name, _)| !is_namesake(name)));
         }

@@ -14,8 +14,10 @@ use crate::{
     progress,
 };
 
-/// The commit of the newest release, 0.3. For a new release, update it and run `cargo xtask fixture`.
-pub const NEWEST: &str = "54c6d333";
+/// The commit of the newest release, 0.4. For a new release, update it and run `cargo xtask fixture`.
+pub const NEWEST: &str = "b489b076";
+/// The commit of release 0.3, the last that stored secrets in the clear.
+pub const THIRD: &str = "54c6d333";
 /// The commit of release 0.1, which was installed by hand.
 pub const FIRST: &str = "18c50fd";
 
@@ -62,8 +64,7 @@ fn check_out(commit: &str, source: &Path) -> Result<()> {
 /// would confuse old and current crates, because it identifies them by workspace path and modification time.
 fn build(source: &Path, dir: &Path) -> Result<()> {
     let target = source.join("target");
-    let words =
-        ["build", "--locked", "--package", "scp-node", "--package", "scp-cli", "--bins", "--target-dir"];
+    let words = ["build", "--locked", "--bin", "scpd", "--bin", "scpctl", "--target-dir"];
     cargo::run(cargo::cargo(&words).arg(&target).current_dir(source))?;
     // Publish both binaries atomically, so that an interrupted copy is never used.
     let new = dir.with_extension("new");

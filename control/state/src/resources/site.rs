@@ -7,7 +7,7 @@ use scp_model::{
         BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Monitor, PrivateFront, Route, Site,
         check_host, check_url_path,
     },
-    staff::{Access, LOGIN_LABEL},
+    staff::{AccessRule, LOGIN_LABEL},
     volume::Share,
 };
 
@@ -43,7 +43,7 @@ pub(super) fn site(
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
 }
 
-fn access_fits(state: &State, access: &Access) -> Result<(), Rejection> {
+fn access_fits(state: &State, access: &AccessRule) -> Result<(), Rejection> {
     if access.groups.len() > STAFF_GROUPS_MAX || access.networks.len() > STAFF_NETWORKS_MAX {
         return Err(message::too_many_staff_entries(STAFF_GROUPS_MAX, STAFF_NETWORKS_MAX).limit_reached());
     }

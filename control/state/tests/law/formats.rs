@@ -56,6 +56,12 @@ fn at_level_4() -> World {
     world
 }
 
+fn at_level_5() -> World {
+    let mut world = at_level_4();
+    world.run(include_str!("../formats/story-5.txt"));
+    world
+}
+
 fn snapshot_is_read(version: u16, world: &World) {
     let bytes = golden(&format!("snapshot-v{version}.bin"), &world.state.to_bytes());
     let head =
@@ -85,6 +91,11 @@ fn a_snapshot_of_version_3_is_read() {
 #[test]
 fn a_snapshot_of_version_4_is_read() {
     snapshot_is_read(4, &at_level_4());
+}
+
+#[test]
+fn a_snapshot_of_version_5_is_read() {
+    snapshot_is_read(5, &at_level_5());
 }
 
 #[test]
@@ -144,8 +155,13 @@ fn log_entries_of_version_3_are_read_and_give_the_same_state() {
 }
 
 #[test]
+fn log_entries_of_version_4_are_read_and_give_the_same_state() {
+    log_is_read("log-v4.bin", &at_level_4());
+}
+
+#[test]
 fn the_log_of_an_upgrade_has_every_command_and_gives_the_same_state() {
-    let seen = log_is_read("log-v4.bin", &at_level_4());
+    let seen = log_is_read("log-v5.bin", &at_level_5());
     let missing: Vec<_> = COMMANDS.iter().filter(|name| !seen.commands.contains(*name)).collect();
     assert!(missing.is_empty(), "the log has no {missing:?}");
 }

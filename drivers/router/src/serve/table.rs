@@ -12,7 +12,7 @@ use scp_model::{
     endpoint::NodeAddress,
     network::IpRange,
     routing::{self, Routing},
-    staff::Access,
+    staff::AccessRule,
 };
 
 use super::{
@@ -43,7 +43,7 @@ pub(super) struct Table {
     pub certificates: Certificates,
     pub challenges: BTreeMap<String, String>,
     /// The rules of staff-only sites, by owner.
-    pub restricted: BTreeMap<ResourceId, Arc<Access>>,
+    pub restricted: BTreeMap<ResourceId, Arc<AccessRule>>,
     pub login_host: Option<String>,
     pub trusted_proxies: Vec<IpRange>,
 }
@@ -55,7 +55,7 @@ pub(super) struct Route {
     pub allows_http: bool,
     pub owner: ResourceId,
     /// The route's access rule; `None` if it is public.
-    pub access: Option<Arc<Access>>,
+    pub access: Option<Arc<AccessRule>>,
 }
 
 impl Table {

@@ -14,7 +14,7 @@ use hyper::{Uri, http::request::Builder};
 use scp_model::{
     ResourceId, Timestamp,
     routing::{HttpRoute, RestrictedSite, Routing},
-    staff::{self, Access, Login, Methods, Person, Redirect, Refusal, Request},
+    staff::{self, AccessRule, Login, Methods, Person, Redirect, Refusal, Request},
 };
 use scp_router::Limits;
 
@@ -73,7 +73,7 @@ fn sites(rig: &Rig) -> Routing {
         [(1, HOST, "", "clerks"), (2, WIKI, "/w", "clerks"), (3, PAYROLL, "", "payroll")]
     {
         let owner = ResourceId::from_u128(id);
-        let access = Access { groups: [group.to_owned()].into(), ..Access::default() };
+        let access = AccessRule { groups: [group.to_owned()].into(), ..AccessRule::default() };
         routing.routes.push(HttpRoute { owner, ..route(host, path, "") });
         routing.restricted.push(RestrictedSite { owner, pool: POOL.into(), access });
     }
@@ -191,7 +191,7 @@ async fn only_a_trusted_proxy_states_the_address_that_a_network_rule_checks() {
     let mut routing = sites(&rig);
     (routing.http, routing.routes[0].allows_http) = (Some("0.0.0.0:8080".parse().unwrap()), false);
     let networks = ["10.0.0.0/8", "127.0.0.0/8"].iter().map(|it| it.parse().unwrap()).collect();
-    routing.restricted[0].access = Access { networks, ..Access::default() };
+    routing.restricted[0].access = AccessRule { networks, ..AccessRule::default() };
     rig.apply(&routing).await;
     let send = async |router: &str, chain: &str| {
         let request = Browser::default().request("GET", HOST, "/").header("x-forwarded-for", chain);

@@ -184,7 +184,7 @@ fn site(line: &Line<'_>) -> Site {
     let networks = list(line, "staff-networks").into_iter().map(|it| it.parse().expect("a range")).collect();
     Site {
         routes: routes.collect(),
-        access: scp_model::staff::Access { groups, networks },
+        access: scp_model::staff::AccessRule { groups, networks },
         ..Site::default()
     }
 }

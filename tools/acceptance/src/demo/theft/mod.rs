@@ -97,7 +97,7 @@ fn kind_of(hit: &str) -> &str {
 }
 
 fn search_release(figures: &mut Figures) -> Result<()> {
-    let city = guest::city(&released::binaries(released::NEWEST)?, &Options::default())?;
+    let city = guest::city(&released::binaries(released::THIRD)?, &Options::default())?;
     let (readable, hits) =
         city.run(|city| found_and_plant(city).and_then(|()| Ok((readable(city)?, plaintext(city)?))))?;
     let kinds: BTreeSet<&str> =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::{Method, Response, body::Incoming};
-use scp_model::staff::{Access, Login, Refusal, Reply, Request};
+use scp_model::staff::{AccessRule, Login, Refusal, Reply, Request};
 use tokio::time::timeout;
 
 use super::{
@@ -34,7 +34,7 @@ type Answer = Result<Response<Content>, Failure>;
 struct Attempt<'a> {
     visit: Visit<'a>,
     route: Arc<Route>,
-    access: Arc<Access>,
+    access: Arc<AccessRule>,
     /// The path and query that the browser has requested from the site.
     target: String,
     state: String,

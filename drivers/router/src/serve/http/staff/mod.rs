@@ -22,7 +22,7 @@ use hyper::{
 use scp_model::{
     ResourceId,
     routing::USER_HEADERS,
-    staff::{Access, Login, Person, Refusal, Request},
+    staff::{AccessRule, Login, Person, Refusal, Request},
 };
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
@@ -75,7 +75,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    async fn check(&self, access: &Access) -> Result<Option<Person>, Failure> {
+    async fn check(&self, access: &AccessRule) -> Result<Option<Person>, Failure> {
         // The application is calling itself, as WordPress's cron does.
         if self.client.app == Some(self.site) {
             return Ok(None);
@@ -109,7 +109,7 @@ impl Credentials {
 }
 
 /// Returns the login with only the groups that the site names, or `None` if the person is in none of them.
-fn for_site(login: &Login, access: &Access) -> Option<Login> {
+fn for_site(login: &Login, access: &AccessRule) -> Option<Login> {
     let mut login = login.clone();
     login.person.groups.retain(|group| access.groups.contains(group));
     (!login.person.groups.is_empty()).then_some(login)
@@ -165,7 +165,7 @@ impl Visit<'_> {
         Credentials { client: self.client.clone(), site: route.owner, address: self.visitor.address, pass }
     }
 
-    pub async fn admit(&self, route: &Route, access: &Access) -> Result<Verdict, Failure> {
+    pub async fn admit(&self, route: &Route, access: &AccessRule) -> Result<Verdict, Failure> {
         if !access.groups.is_empty() && access.admits_address(self.visitor.address) {
             match self.head.uri.path().strip_prefix(route.path.as_str()) {
                 Some(LOGIN_PATH) => return self.redeem_ticket(route, access).await.map(Verdict::Respond),
@@ -196,7 +196,7 @@ impl Visit<'_> {
         Ok(with_cookie(pages::see_other(self.login_url(&format!("/?{query}"))?), STATE_COOKIE, &cookie))
     }
 
-    async fn redeem_ticket(&self, route: &Route, access: &Access) -> Result<Response<Content>, Failure> {
+    async fn redeem_ticket(&self, route: &Route, access: &AccessRule) -> Result<Response<Content>, Failure> {
         let sessions = &self.client.server.sessions;
         let target = Some(field(self.query(), "to")).filter(|it| it.starts_with('/'));
         let response = pages::see_other(self.url(&route.host, target.as_deref().unwrap_or("/")));

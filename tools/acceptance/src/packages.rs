@@ -6,6 +6,7 @@
 //! - Each package is printed with its reason before apt runs.
 //! - A package is downgraded to the Debian release's version only when apt cannot install a missing package beside the newer
 //!   one (`qemu-utils` from backports conflicts with the release's `qemu-system-x86`). The downgrade is announced first.
+//! - No other package is removed. A conflict is an error that names both sides.
 
 use std::{
     fs,
@@ -113,7 +114,6 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Disaster, "python3", "writes and compares volumes"),
     (Step::Firefox, "firefox-esr", "opens the console, in tests"),
     (Step::Fuzz, "g++", "compiles libFuzzer"),
-    (Step::Guest, "busybox-static", "the guest's shell and tools"),
     (Step::Guest, "cpio", "packs the guest's initramfs"),
     (Step::Guest, "dosfstools", "makes the guest's FAT file system"),
     (Step::Guest, "dropbear-bin", "the guest's SSH server"),
@@ -170,7 +170,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Runtimes, "squid", "the outbound proxy in tests"),
     (Step::Runtimes, "tomcat-jakartaee-migration", "converts WARs that use javax"),
     (Step::Runtimes, "tomcat10-common", "serves WARs"),
-    (Step::Servers, "busybox-static", "pings and asks for addresses, in the tests of tenant networks"),
+    (Step::Servers, "busybox", "the tools of the tests' images and tenant networks; busybox-static does too"),
     (Step::Servers, "catatonit", "the first process of an instance's sandbox"),
     (Step::Servers, "conntrack", "ends connections of a floating address that has moved"),
     (Step::Servers, "curl", "asks the API as other programs do, in tests"),
@@ -276,21 +276,8 @@ pub fn install(steps: &[Step]) -> Result<()> {
         progress!("needs {name}: {why}");
     }
     update_lists()?;
-    let mut words = names;
-    if let Err(refusal) = simulate(&words, &["--no-remove"]) {
-        let back = newer_than_the_release()?;
-        if back.is_empty() {
-            return Err(refusal.context("apt cannot install what is missing"));
-        }
-        progress!(
-            "apt refuses beside packages that are newer than this Debian release; these go back to it:"
-        );
-        progress!("    {}", back.join(" "));
-        words.extend(back);
-        for removed in removed(&simulate(&words, &[]).context("apt cannot install what is missing")?) {
-            progress!("apt removes {removed}, which does not go with that");
-        }
-    }
+    let words = plan(names)?;
+
     let enabled_before = enabled_services();
     let installed = install_now(&words);
     for service in enabled_services().into_iter().filter(|it| !enabled_before.contains(it)) {
@@ -306,6 +293,53 @@ pub fn install(steps: &[Step]) -> Result<()> {
         Some(name) => bail!("apt ended well, but {name} is not installed"),
         None => Ok(()),
     }
+}
+
+/// Returns apt's arguments for installing these packages: their names, and the downgrades that they need.
+fn plan(names: Vec<String>) -> Result<Vec<String>> {
+    if simulate(&names, &["--no-remove"]).is_ok() {
+        return Ok(names);
+    }
+
+    let downgrades = newer_than_the_release()?;
+    let words = [names, downgrades.clone()].concat();
+    let simulation = simulate(&words, &[]).context("apt cannot install what is missing")?;
+    let (of_families, others): (Vec<_>, Vec<_>) =
+        removed(&simulation).into_iter().partition(|name| is_of_family(name));
+    if !others.is_empty() {
+        let installed = others.join(" ");
+        bail!(
+            "nothing was installed, because apt would remove {installed}:\n{}\
+             Use another machine. If this one can do without them, run `apt-get remove {installed}` and repeat the command",
+            conflicts(&words, &others)?
+        );
+    }
+
+    if !downgrades.is_empty() {
+        progress!(
+            "apt refuses beside packages that are newer than this Debian release; these go back to it:"
+        );
+        progress!("    {}", downgrades.join(" "));
+    }
+    for name in of_families {
+        progress!("apt removes {name}, which does not go with that");
+    }
+    Ok(words)
+}
+
+fn is_of_family(name: &str) -> bool {
+    FAMILIES.iter().any(|family| name.starts_with(family.trim_end_matches('*')))
+}
+
+/// Returns apt's lines about why `words` cannot be installed while `installed` stay.
+fn conflicts(words: &[String], installed: &[&str]) -> Result<String> {
+    let refusal = apt_install(words, &["--simulate"]).args(installed).env("LC_ALL", "C").output();
+    let refusal = refusal.context("apt-get could not be started")?;
+    let text = String::from_utf8_lossy(&refusal.stdout);
+    Ok(text
+        .split_inclusive('\n')
+        .filter(|line| line.contains(" Conflicts: ") || line.contains(" Breaks: "))
+        .collect())
 }
 
 fn systemctl(verb: &str, service: &str) -> Result<String> {
@@ -449,6 +483,12 @@ mod tests {
         sorted.sort();
         sorted.dedup();
         assert_eq!(keys, sorted);
+    }
+
+    #[test]
+    fn a_downgrade_may_remove_only_members_of_its_families() {
+        assert!(is_of_family("qemu-system-modules-opengl") && is_of_family("libvirt-daemon-common"));
+        assert!(!is_of_family("busybox") && !is_of_family("exim4-base"));
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub fn image_files(node: &Node, config: Value) -> PathBuf {
         ("root/etc/group", "root:x:0:\nclerk:x:998:\nstaff:x:50:clerk\n"),
         ("root/srv/index.html", "register"),
     ]);
-    let script = r#"cd root; mkdir bin; cp /bin/busybox bin
+    let script = r#"cd root; ldd /bin/busybox | grep -o '/[^ ]*' | xargs cp -L --parents -t . /bin/busybox
         for name in $(busybox --list | grep -vx busybox); do ln -s busybox bin/$name; done
         cp /bin/busybox id; chmod 4755 id; ln -s index.html srv/link
         chown -Rh 999:998 srv; chmod 2750 srv; chmod 600 srv/index.html

@@ -97,7 +97,7 @@ async fn an_image_runs_with_its_layers_and_its_configuration() {
     let base =
         node.files(&[("srv/gone", ""), ("srv/old/a", ""), ("srv/index.html", "first"), ("usr/lib/a", "")]);
     sh(&base, "mkdir usr/bin; cp /bin/busybox usr/bin; for name in sh ls httpd printf; do ln -s busybox usr/bin/$name; done
-        ln -s /usr/bin bin; ln -s /srv/hosts etc");
+        ldd /bin/busybox | grep -o '/[^ ]*' | xargs -r cp -L --parents -t .; ln -s /usr/bin bin; ln -s /srv/hosts etc");
     let config = json!({ "config": {
         "Entrypoint": ["/bin/sh", "-c"], "Cmd": ["echo $A $B $PORT $PWD old/* * >facts; httpd -p 443 && exec httpd -f -p 80"],
         "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/srv", "ExposedPorts": { "80/tcp": {}, "443/tcp": {} },

@@ -116,11 +116,18 @@ fn file(path: &Path, text: &str, mode: u32) -> Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).context("its mode cannot be set")
 }
 
-/// Installs busybox, and a symlink for each applet at the path that busybox lists for it.
+/// Installs busybox, and a symlink for each applet at the path that busybox lists for it. The static build's package is
+/// only unpacked, because it conflicts with the `busybox` of a standard Debian.
 fn install_busybox(root: &Path) -> Result<()> {
-    let own = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).exists());
+    let unpacked = root.with_file_name("busybox-static");
+    packages::unpack("busybox-static", &unpacked)?;
+    let own = ["bin/busybox", "usr/bin/busybox"]
+        .map(|path| unpacked.join(path))
+        .into_iter()
+        .find(|path| path.exists());
     let own = own.context("busybox is not where its package puts it")?;
-    fs::copy(own, root.join("bin/busybox")).context("busybox cannot be copied")?;
+    fs::copy(&own, root.join("bin/busybox")).context("busybox cannot be copied")?;
+
     for applet in output(Command::new(own).arg("--list-full"))?.lines() {
         let link = root.join(applet);
         if link.exists() || applet == "bin/busybox" {

@@ -17,12 +17,11 @@ publish_image() (
     set -euo pipefail
     work=$(mktemp -d -p .) && root=$work/root
     mkdir -p "$root"/{bin,etc,tmp,data} && chmod 1777 "$root/tmp" && chown 33:33 "$root/data"
-    cp /bin/busybox "$root/bin"
     for tool in sh cat env grep httpd ls nc sleep test wget; do ln -s busybox "$root/bin/$tool"; done
     printf 'root:x:0:0::/:/bin/sh\nwww-data:x:33:33::/:/bin/sh\n' >"$root/etc/passwd"
     printf 'root:x:0:\nwww-data:x:33:\n' >"$root/etc/group"
     echo "$1" >"$root/etc/image"
-    for file in "${@:3}"; do echo "$file" && { ldd "$file" 2>/dev/null | grep -o '/[^ ]*' || true; }; done |
+    for file in /bin/busybox "${@:3}"; do echo "$file" && { ldd "$file" 2>/dev/null | grep -o '/[^ ]*' || true; }; done |
         sort -u | xargs -r cp -L --parents -t "$root"
     tar -C "$root" -cf "$work/layer.tar" .
     jq -n --argjson config "$2" --arg cpu "$(dpkg --print-architecture)" --arg layer "$(sha256sum <"$work/layer.tar")" \

@@ -3,7 +3,7 @@
 # its own user, and serves port 80 as that user. A POST to /cgi-bin/store?NAME stores the file /files/NAME.
 set -eu
 mkdir -p root/bin root/data root/www/cgi-bin saved
-cp /bin/busybox root/bin/
+ldd /bin/busybox 2>/dev/null | grep -o '/[^ ]*' | xargs cp -L --parents -t root /bin/busybox
 for tool in sh id chown chmod head httpd; do ln -s busybox "root/bin/$tool"; done
 ln -s /data root/www/files
 echo "The archive" >root/www/index.html

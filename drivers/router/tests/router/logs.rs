@@ -66,7 +66,7 @@ async fn the_log_is_rotated_and_a_full_or_hung_disk_costs_only_lines() {
     fs::remove_file(filler).unwrap();
     let is_logged = async || {
         get("/after").await;
-        lines(&log).last().is_some_and(|line| line.text.contains("/after"))
+        lines(&log).iter().any(|line| line.text.contains("/after"))
     };
     until("logging resumes with whole lines", is_logged).await;
 

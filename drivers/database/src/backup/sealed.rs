@@ -5,24 +5,20 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
-use chacha20poly1305::{
-    KeyInit, XChaCha20Poly1305,
-    aead::{Payload, stream},
-};
+use scp_cipher::{Decryptor, Encryptor, NONCE_BYTES};
 use scp_model::Digest;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const PIECE_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
-pub(super) const NONCE_BYTES: usize = 19;
 const LENGTH_BYTES: u64 = 4;
 const STRIDE: u64 = LENGTH_BYTES + (PIECE_BYTES + TAG_BYTES) as u64;
 const LAST: u32 = 1 << 31;
 pub(super) const DAMAGED: &str = "a part of a backup is damaged";
 
-fn cipher(secret: &Digest) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(&Sha256::new().chain_update(b"backup").chain_update(secret.0).finalize())
+fn key(secret: &Digest) -> [u8; 32] {
+    Sha256::new().chain_update(b"backup").chain_update(secret.0).finalize().into()
 }
 
 fn broken() -> io::Error {
@@ -70,23 +66,22 @@ pub async fn seal(
     ended: impl Future<Output = io::Result<()>>,
 ) -> io::Result<u64> {
     let nonce: [u8; NONCE_BYTES] = rand::random();
-    let mut sealer = stream::EncryptorBE32::from_aead(cipher(secret), (&nonce).into());
+    let mut sealer = Encryptor::new(&key(secret), &nonce);
     to.write_all(&nonce).await?;
     let (mut now, mut next, mut total) = (Vec::new(), Vec::new(), 0);
     fill(from, &mut now).await?;
     loop {
         fill(from, &mut next).await?;
-        let payload = Payload { msg: &now, aad: name.as_bytes() };
         total += now.len() as u64;
         if next.is_empty() {
             ended.await?;
-            let sealed = sealer.encrypt_last(payload).map_err(|_| broken())?;
+            let sealed = sealer.encrypt_last(name, &now).ok_or_else(broken)?;
             to.write_u32(LAST | u32::try_from(sealed.len()).map_err(io::Error::other)?).await?;
             to.write_all(&sealed).await?;
             to.flush().await?;
             return Ok(total);
         }
-        let sealed = sealer.encrypt_next(payload).map_err(|_| broken())?;
+        let sealed = sealer.encrypt_next(name, &now).ok_or_else(broken)?;
         to.write_u32(u32::try_from(sealed.len()).map_err(io::Error::other)?).await?;
         to.write_all(&sealed).await?;
         std::mem::swap(&mut now, &mut next);
@@ -112,23 +107,17 @@ pub(crate) async fn open_with_any(
 ) -> io::Result<()> {
     let mut nonce = [0; NONCE_BYTES];
     from.read_exact(&mut nonce).await?;
-    let mut openers: Vec<_> = secrets
-        .iter()
-        .map(|secret| stream::DecryptorBE32::from_aead(cipher(secret), (&nonce).into()))
-        .collect();
+    let mut openers: Vec<_> = secrets.iter().map(|secret| Decryptor::new(&key(secret), &nonce)).collect();
     loop {
         let (bytes, is_last) = piece(from.read_u32().await?)?;
         let mut sealed = vec![0; bytes];
         from.read_exact(&mut sealed).await?;
-        let (msg, aad) = (&sealed[..], name.as_bytes());
         if is_last {
-            let opened =
-                openers.into_iter().find_map(|opener| opener.decrypt_last(Payload { msg, aad }).ok());
+            let opened = openers.into_iter().find_map(|opener| opener.decrypt_last(name, &sealed));
             to.write_all(&opened.ok_or_else(broken)?).await?;
             return to.flush().await;
         }
-        let opened = (0..openers.len())
-            .find_map(|at| Some((at, openers[at].decrypt_next(Payload { msg, aad }).ok()?)));
+        let opened = (0..openers.len()).find_map(|at| Some((at, openers[at].decrypt_next(name, &sealed)?)));
         let (at, opened) = opened.ok_or_else(broken)?;
         openers = vec![openers.swap_remove(at)];
         to.write_all(&opened).await?;

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use scp_cipher::NONCE_BYTES;
 use scp_host::file::{make_dir, parsed_names, sync_dir};
 use scp_model::ResourceId;
 use tokio::{
@@ -20,7 +21,7 @@ use tokio::{
 
 use super::{
     folders::{BackupFolders, Space},
-    sealed::{NONCE_BYTES, is_truncated, piece, plain_bytes},
+    sealed::{is_truncated, piece, plain_bytes},
 };
 
 const BUFFER_BYTES: usize = 1 << 20;

@@ -19,9 +19,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-drivers", &["scp-model", "scp-codec", "scp-host", "scp-sandbox"]),
     ("scp-network", &["scp-model", "scp-host"]),
     ("scp-store", &[]),
+    ("scp-cipher", &[]),
     ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-host", "scp-drivers", "scp-store"]),
     ("scp-sandbox", &["scp-host"]),
-    ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-host"]),
+    (
+        "scp-database",
+        &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-host", "scp-cipher"],
+    ),
     ("scp-backup", &["scp-model", "scp-host", "scp-database"]),
     ("scp-router", &["scp-mutant", "scp-model", "scp-mesh", "scp-host"]),
     ("scp-share", &["scp-mutant", "scp-model", "scp-host"]),
@@ -137,8 +141,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 /// The crates without I/O, clock or randomness. `PURE_MAY_USE` lists the only third-party crates that they may use.
 const PURE: [&str; 4] = ["scp-model", "scp-state", "scp-scheduler", "scp-agent"];
-const PURE_MAY_USE: [&str; 9] =
-    ["bytes", "serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
+const PURE_MAY_USE: [&str; 10] =
+    ["bytes", "percent-encoding", "serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
 
 /// Finds dependencies that violate the layering, in the output of `cargo metadata`.
 pub fn directions(metadata: &Value) -> Findings {

@@ -5,7 +5,7 @@ use std::{io::Write, path::Path, time::Duration};
 use data_encoding::HEXLOWER;
 use indicatif::ProgressBar;
 use reqwest::{Certificate, Client, Proxy, Response, Url};
-use scp_model::outbound::OutboundProxy;
+use scp_model::{login_url::LoginUrl, outbound::OutboundProxy};
 use sha2::{Sha256, Sha512, digest::DynDigest};
 use tempfile::NamedTempFile;
 
@@ -23,8 +23,13 @@ const LIST_BYTES_MAX: usize = 1 << 20;
 const LISTS: [&str; 3] = ["SHA512SUMS", "SHA256SUMS", "CHECKSUM"];
 
 /// Parses an argument as a URL, if it is one.
-pub fn url(text: &str) -> Option<Url> {
-    Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()))
+pub fn url(text: &str) -> Result<Option<Url>> {
+    if !["http:", "https:"].iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme)) {
+        return Ok(None);
+    }
+    let invalid = |why: String| CliError::usage("the URL cannot be read").because(why);
+    let text = LoginUrl::read(text).escaped().map_err(|error| invalid(error.to_string()))?;
+    Url::parse(&text).map(Some).map_err(|error| invalid(error.to_string()))
 }
 
 pub fn file_name(url: &Url) -> &str {
@@ -96,7 +101,7 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
         }
         return Err(missing(format!("there is no checksum of {name} in {} beside it", LISTS.join(", "))));
     };
-    let text = match (digest(checksum), url(checksum)) {
+    let text = match (digest(checksum), url(checksum)?) {
         (Some(digest), _) => return Ok(digest),
         (None, Some(url)) => list(client, &url).await.map_err(|error| failed(&url, error))?,
         (None, None) if Path::new(checksum).is_file() => files::text(Path::new(checksum), LIST_BYTES_MAX)?,

@@ -133,7 +133,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Add { file, from_volume: None, checksum, name, public, firmware } => {
             let file = file.as_deref().expect("without a volume the command line requires a file");
-            let link = file.to_str().and_then(download::url);
+            let link = download::url(&file.to_string_lossy())?;
             let named = link.as_ref().map_or(file, |link| Path::new(download::file_name(link)));
             let about = about(app, name.clone().map_or_else(|| stem(named), Ok)?, *public, *firmware);
             match &link {

@@ -25,6 +25,8 @@ def relay(client, *_):
         print(channel, base64.b64decode(words[2]) if words[0] == "AUTH" else line, flush=True)
         if words[0] == "EHLO":
             reply("250-relay\r\n250-STARTTLS\r\n250 AUTH PLAIN XOAUTH2")
+        elif line == "STARTTLS" and os.path.exists("relay-tls-broken"):
+            reply("454 4.7.0 TLS not available")
         elif line == "STARTTLS":
             reply("220 ready")
             client = tls.wrap_socket(client, server_side=True)

@@ -42,6 +42,7 @@ pub mod iscsi;
 pub mod keys;
 pub mod label;
 pub mod level;
+pub mod login_url;
 pub mod message;
 pub mod migration;
 pub mod name;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Command, Digest, Level, Name,
-    app::settings::{AddedRoot, AppSettings, without_login},
+    app::settings::{AddedRoot, AppSettings},
     message::{self, Message},
     outbound::OutboundProxy,
+    released::url::without_login,
     resource::Spec,
 };
 use sha2::{Digest as _, Sha256};

@@ -12,7 +12,10 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 use scp_host::{file::names, lock};
-use scp_model::app::order::{EnsureInstance, LogLine, Work};
+use scp_model::{
+    app::order::{EnsureInstance, LogLine, Work},
+    login_url::LoginUrl,
+};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::layout::Spec;
@@ -194,11 +197,13 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
         SECRET_NAMES.iter().any(|part| name.contains(part))
     };
     let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
-    let mut in_urls: Vec<&str> = order.env.values().filter_map(|url| password_in(url)).collect();
+    let urls = order.env.values().filter(|value| value.contains("://"));
+    let mut in_urls: Vec<&str> = urls.filter_map(|url| LoginUrl::read(url).password()).collect();
     if let Work::Build(registries) = &order.work {
         let urls = [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten();
         // Package registries also accept a token in place of the user name, so mask that too.
-        in_urls.extend(urls.filter_map(|url| password_in(url).filter(|it| !it.is_empty()).or(user_in(url))));
+        let logins = urls.map(|url| LoginUrl::read(url));
+        in_urls.extend(logins.filter_map(|url| url.password().filter(|it| !it.is_empty()).or(url.user())));
     }
     let guessed = named.chain(in_urls);
     let bound = order.databases.values().map(|binding| binding.password.as_str()).filter(|it| !it.is_empty());
@@ -210,19 +215,6 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
     secrets.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
     secrets.dedup();
     secrets
-}
-
-fn login_in(url: &str) -> Option<&str> {
-    let authority = url.split_once("://")?.1.split('/').next()?;
-    Some(authority.rsplit_once('@')?.0)
-}
-
-fn user_in(url: &str) -> Option<&str> {
-    login_in(url)?.split(':').next()
-}
-
-fn password_in(url: &str) -> Option<&str> {
-    Some(login_in(url)?.split_once(':')?.1)
 }
 
 /// The newest `limit` lines after `since_us` of all logs in a directory, oldest first.

@@ -10,6 +10,7 @@ use scp_model::{
     Name,
     app::DATABASE_MEMORY_MIB,
     database::{Engine, settings},
+    login_url::LoginUrl,
     root::Software,
 };
 
@@ -145,7 +146,7 @@ fn is_listed(list: &str, word: &str) -> bool {
 
 /// The database in a URL such as `postgres://user@HOST:5432/NAME?options`.
 fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
-    let (authority, rest) = url.split_once("://")?.1.rsplit('@').next()?.split_once('/')?;
+    let (authority, rest) = url.contains("://").then(|| LoginUrl::read(url).place())?.split_once('/')?;
     rest.split('?').next().filter(|it| !it.is_empty() && authority.split(':').next() == Some(host))
 }
 

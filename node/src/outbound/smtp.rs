@@ -12,7 +12,7 @@ use lettre::transport::smtp::{
 };
 use reqwest::Url;
 use scp_host::{keys::Keyring, outbound::login_of};
-use scp_model::app::settings::{MailRelay, relay_url};
+use scp_model::{app::settings::MailRelay, login_url::LoginUrl};
 use scp_state::State;
 use tokio::time::timeout;
 
@@ -167,30 +167,69 @@ impl Session {
     }
 }
 
-async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
-    let url = Url::parse(&relay_url(&relay.url)).context("the relay's URL is invalid")?;
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let option = url.query_pairs().find(|(name, _)| name == "tls").map(|(_, value)| value.into_owned());
-    let starttls = if relay.oauth.is_some() { Some("required") } else { option.as_deref() };
-    let (default_port, implicit_tls) = match url.scheme() {
-        "smtps" => (465, Some(tls(relay, host)?)),
-        _ => (if starttls.is_some() { 587 } else { 25 }, None),
-    };
-    let (address, name) =
-        ((host.to_owned(), url.port().unwrap_or(default_port)), greeting(&url, &relay.sender));
-    let connected =
-        AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &name, implicit_tls, None);
-    let mut connection = connected.await.map_err(flat).context("cannot connect to the relay")?;
-    if !connection.is_encrypted()
-        && starttls.is_some_and(|it| it != "opportunistic" || connection.can_starttls())
-    {
-        let parameters = tls(relay, host)?;
-        connection
-            .starttls(parameters, &name)
-            .await
-            .map_err(flat)
-            .context("cannot start TLS with the relay")?;
+/// How a connection to the relay gets TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Encryption {
+    /// TLS from the first byte.
+    Implicit,
+    /// STARTTLS with a verified certificate.
+    Required,
+    /// The same if the relay offers it.
+    VerifiedIfOffered,
+    /// STARTTLS with any certificate if that works, as mail servers use it among themselves (RFC 7435).
+    BestEffort,
+}
+
+impl Encryption {
+    /// Returns the encryption and the port. A login needs verified TLS, whatever the URL's options are.
+    fn of(url: &Url, relay: &MailRelay) -> (Self, u16) {
+        let option = url.query_pairs().find(|(name, _)| name == "tls").map(|(_, value)| value);
+        let has_login = relay.oauth.is_some() || login_of(url).is_some() || url.password().is_some();
+
+        let encryption = match option.as_deref() {
+            _ if url.scheme() == "smtps" => Self::Implicit,
+            _ if has_login => Self::Required,
+            None => Self::BestEffort,
+            Some("opportunistic") => Self::VerifiedIfOffered,
+            Some(_) => Self::Required,
+        };
+        let default_port = match encryption {
+            Self::Implicit => 465,
+            _ if option.is_some() || relay.oauth.is_some() => 587,
+            Self::Required | Self::VerifiedIfOffered | Self::BestEffort => 25,
+        };
+        (encryption, url.port().unwrap_or(default_port))
     }
+}
+
+async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
+    let url = Url::parse(&LoginUrl::read(&relay.url).escaped()?).context("the relay's URL is invalid")?;
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let (encryption, port) = Encryption::of(&url, relay);
+    let name = greeting(&url, &relay.sender);
+
+    let open = async |implicit_tls| {
+        let address = (host.to_owned(), port);
+        let connected =
+            AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &name, implicit_tls, None);
+        connected.await.map_err(flat).context("cannot connect to the relay")
+    };
+    let parameters = || tls(relay, host, encryption);
+    let mut connection = open((encryption == Encryption::Implicit).then(parameters).transpose()?).await?;
+
+    let starts_tls = match encryption {
+        Encryption::Implicit => false,
+        Encryption::Required => true,
+        Encryption::VerifiedIfOffered | Encryption::BestEffort => connection.can_starttls(),
+    };
+    if starts_tls && let Err(error) = connection.starttls(parameters()?, &name).await {
+        if encryption != Encryption::BestEffort {
+            return Err(flat(error).context("cannot start TLS with the relay"));
+        }
+        tracing::warn!(%error, "the mail relay offers TLS, but it fails; sending without it");
+        connection = open(None).await?;
+    }
+
     let (mechanisms, credentials) = match (&relay.oauth, login_of(&url)) {
         (Some(client), login) => {
             let token = oauth::token(client).await.context("cannot get an OAuth token")?;
@@ -207,12 +246,13 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
     Ok(connection)
 }
 
-fn tls(relay: &MailRelay, host: &str) -> Result<TlsParameters> {
+fn tls(relay: &MailRelay, host: &str, encryption: Encryption) -> Result<TlsParameters> {
     // Fails only if the provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let own =
         Certificate::from_pem(relay.authority.as_deref().unwrap_or_default().as_bytes()).map_err(flat)?;
-    TlsParameters::builder(host.to_owned()).add_root_certificate(own).build().map_err(flat)
+    let builder = TlsParameters::builder(host.to_owned()).add_root_certificate(own);
+    builder.dangerous_accept_invalid_certs(encryption == Encryption::BestEffort).build().map_err(flat)
 }
 
 /// The name for `EHLO`: the URL's path, or the server's host name. Relays refuse a name without a domain.
@@ -253,7 +293,23 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Refusal, rewrite_from};
+    use super::{Encryption, MailRelay, Refusal, Url, rewrite_from};
+
+    #[test]
+    fn only_a_relay_without_a_login_and_options_is_unverified() {
+        for (url, encryption, port) in [
+            ("smtp://mail", Encryption::BestEffort, 25),
+            ("smtp://mail:587/town", Encryption::BestEffort, 587),
+            ("smtp://mail?tls=opportunistic", Encryption::VerifiedIfOffered, 587),
+            ("smtp://mail:25?tls=required", Encryption::Required, 25),
+            ("smtp://a:b@mail/town", Encryption::Required, 25),
+            ("smtp://a:b@mail?tls=opportunistic", Encryption::Required, 587),
+            ("smtps://a:b@mail", Encryption::Implicit, 465),
+        ] {
+            let relay = MailRelay::new(url.into(), "noreply@town.example".into());
+            assert_eq!(Encryption::of(&Url::parse(url).unwrap(), &relay), (encryption, port), "{url}");
+        }
+    }
 
     #[test]
     fn a_refusal_that_an_administrator_can_correct_is_not_final() {

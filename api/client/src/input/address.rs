@@ -1,5 +1,7 @@
 //! Parses a server address: `10.0.0.1`, `n1.city.example:9000`, `2001:db8::1`, or the URL of the server's console.
 
+use scp_model::login_url::LoginUrl;
+
 use super::text::plain;
 
 /// A server, and the port where one was given.
@@ -23,11 +25,11 @@ impl Address {
 /// Parses an address. Text that cannot be an address is kept unchanged, so that the lookup reports it.
 pub fn read(text: &str) -> Address {
     let text = plain(text);
-    let link = text.split_once("://");
-    let rest = link.map_or(text.as_str(), |(_, rest)| rest);
+    let is_link = text.contains("://");
+    let rest = if is_link { LoginUrl::read(&text).place() } else { &text };
     let place = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let (server, port) = split(place);
-    Address { server, port, is_link: link.is_some() }
+    Address { server, port, is_link }
 }
 
 fn split(place: &str) -> (String, Option<u16>) {

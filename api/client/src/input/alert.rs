@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use reqwest::Url;
+use scp_model::login_url::LoginUrl;
 
-use super::{address, text::plain};
+use super::text::plain;
 
 /// An address to which warnings can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,27 +64,27 @@ fn mail(text: &str) -> Result<String, String> {
 }
 
 fn hook(text: &str, rest: &str) -> Result<Url, String> {
+    let meant = format!("https://{}", rest.trim_start_matches('/'));
+    let meant = LoginUrl::read(&meant).masked_login();
     if !rest.starts_with("//") || rest.starts_with("///") {
-        return Err(format!(
-            "two slashes follow the colon; did you mean https://{}?",
-            rest.trim_start_matches('/')
-        ));
+        return Err(format!("two slashes follow the colon; did you mean {meant}?"));
     }
-    let url = Url::parse(text).map_err(|error| format!("it is no link: {error}"))?;
+
+    let text = LoginUrl::read(text).escaped().map_err(|error| error.to_string())?;
+    let url = Url::parse(&text).map_err(|error| format!("it is no link: {error}"))?;
     let server = server_of(&url);
     let address = server.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = server == "localhost" || address.is_ok_and(|address| address.is_loopback());
     // Allow plain HTTP only for a webhook on the server itself, because loopback traffic cannot be eavesdropped.
     if url.scheme() == "http" && !is_here {
-        return Err(format!("everybody on the way could read it; did you mean https:{rest}?"));
+        return Err(format!("everybody on the way could read it; did you mean {meant}?"));
     }
     Ok(url)
 }
 
 /// The URL's host, without user and port.
 fn server_of(url: &Url) -> String {
-    let place = url.authority().rsplit('@').next().unwrap_or_default();
-    address::read(place).server
+    url.host_str().unwrap_or_default().to_owned()
 }
 
 /// Derives the default name of an alert, such as `ops-town.example`.
@@ -91,7 +92,7 @@ pub fn name_of(address: &str) -> String {
     let part = match read(address) {
         Ok(Destination::Mail(mail)) => mail,
         Ok(Destination::Hook(url)) => server_of(&url),
-        Err(_) => address.to_owned(),
+        Err(_) => LoginUrl::read(address).without_secrets(),
     };
     let name: String =
         part.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
@@ -101,29 +102,21 @@ pub fn name_of(address: &str) -> String {
 
 /// `SCHEME://HOST:PORT` of an HTTP, HTTPS or SFTP URL. The other parts may be secrets.
 pub fn origin(text: &str) -> Option<String> {
-    let url =
-        Url::parse(&plain(text)).ok().filter(|url| ["http", "https", "sftp"].contains(&url.scheme()))?;
+    let text = LoginUrl::read(&plain(text)).escaped().ok()?;
+    let url = Url::parse(&text).ok().filter(|url| ["http", "https", "sftp"].contains(&url.scheme()))?;
     Some(format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default().unwrap_or(22)))
 }
 
-/// Validates the address of a mail relay, and returns it without any password.
+/// Validates the address of a mail relay, and returns it with an escaped login.
 pub fn relay(text: &str) -> Result<String, String> {
-    let url = Url::parse(&plain(text))
+    let text = LoginUrl::read(&plain(text)).escaped().map_err(|error| error.to_string())?;
+    let url = Url::parse(&text)
         .map_err(|error| format!("it is no address like smtp://mail.town.example: {error}"))?;
     match (url.scheme(), server_of(&url).is_empty()) {
         ("smtp" | "smtps", false) => Ok(url.to_string()),
         ("smtp" | "smtps", true) => Err("it names no server: write it as smtp://mail.town.example".into()),
         (other, _) => Err(format!("it begins with {other}:, and a mail server's with smtp:// or smtps://")),
     }
-}
-
-/// The address without its password, for display.
-pub fn without_password(text: &str) -> String {
-    let Ok(mut url) = Url::parse(text) else { return text.to_owned() };
-    if url.password().is_some() && url.set_password(Some("***")).is_err() {
-        return String::new();
-    }
-    url.to_string()
 }
 
 #[cfg(test)]
@@ -161,6 +154,7 @@ mod tests {
             ("https:/hook.example/x", "did you mean https://hook.example/x?"),
             ("https:hook.example", "did you mean https://hook.example?"),
             ("http://hook.example/x", "did you mean https://hook.example/x?"),
+            ("http://ops:se/cret@hook.example/x", "did you mean https://***@hook.example/x?"),
             ("htps://hook.example", "only mailto: and https:// can be sent to"),
             ("https://", "it is no link"),
             ("ops", "begins with mailto: or https://"),
@@ -179,9 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn a_mail_server_is_named_by_a_link_whose_password_nobody_sees() {
+    fn a_mail_server_is_named_by_a_link_whose_password_has_any_characters() {
         assert_eq!(relay("smtp://mail.town.example:25"), Ok("smtp://mail.town.example:25".into()));
         assert!(relay("mail.town.example").is_err() && relay("https://mail.town.example").is_err());
-        assert_eq!(without_password("smtps://ops:secret@mail.example"), "smtps://ops:***@mail.example");
+        assert_eq!(
+            relay("smtps://ops:12/3#4@mail.example"),
+            Ok("smtps://ops:12%2F3%234@mail.example".into())
+        );
     }
 }

@@ -14,8 +14,9 @@ use scp_cluster::{
 use scp_model::{
     Kind, Level, NodeId, ResourceKey, Subject,
     alert::Alert,
-    app::settings::{MailOauth, MailRelay, without_login},
+    app::settings::{MailOauth, MailRelay},
     backup_target::TargetLocation,
+    login_url::LoginUrl,
     outbound::{OutboundProxy, block},
 };
 use scp_state::{State, level::knows};
@@ -207,7 +208,8 @@ pub(super) fn set_mail_options(
     invalid: &mut Invalid,
 ) {
     if let Some(before) = before {
-        let is_same = without_login(&before.url) == without_login(&relay.url);
+        let is_same =
+            LoginUrl::read(&before.url).without_secrets() == LoginUrl::read(&relay.url).without_secrets();
         (relay.rewrites_from, relay.authority) = (before.rewrites_from, before.authority);
         relay.oauth = before.oauth.filter(|_| is_same);
     }

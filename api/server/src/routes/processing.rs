@@ -7,6 +7,7 @@ use scp_model::{
     backup::{BackupSchedule, Every},
     backup_target::{BackupTarget, RepositoryKey, TargetLocation},
     database::BACKUP_RETENTION_MS,
+    login_url::LoginUrl,
     residency::Day,
     resource::{Of, Resource},
     tenancy::Project,
@@ -74,7 +75,7 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
             .mail
             .as_ref()
             .filter(|_| resources(state, project, Kind::App).next().is_some())
-            .map(|relay| scp_model::app::settings::without_login(&relay.url)),
+            .map(|relay| LoginUrl::read(&relay.url).without_secrets()),
         retention: retention(state, project, places.answered_at.0),
         last_test_restores: test_restores(state, project),
         project: reference,

@@ -7,13 +7,14 @@ use scp_model::{
         order::{InstanceRun, Load},
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
     },
+    login_url::LoginUrl,
     sandbox::Power,
     site::Site,
 };
 use scp_state::{State, apps::AppRecord};
 
 use super::node_reference;
-use crate::{exposure, input::alert::without_password, v1};
+use crate::{exposure, v1};
 
 fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
     let name = state.name_of(Subject::Resource(ResourceKey { kind, id }));
@@ -263,15 +264,6 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
     }
 }
 
-/// Removes the login from a URL, including the user name, because registries also take a token there.
-fn without_login(url: &str) -> String {
-    match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
-        // An `@` after a slash starts the scope of an npm package, not a host.
-        Some((scheme, (login, rest))) if !login.ends_with('/') => format!("{scheme}://***@{rest}"),
-        _ => url.to_owned(),
-    }
-}
-
 pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
     app_settings_at(state, state.time)
 }
@@ -284,8 +276,9 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
     let from = &settings.registries;
     let registries =
         [("pypi", &from.pypi), ("npm", &from.npm), ("composer", &from.composer), ("debian", &from.debian)];
-    let registries =
-        registries.into_iter().filter_map(|(name, url)| Some((name.into(), without_login(url.as_ref()?))));
+    let registries = registries
+        .into_iter()
+        .filter_map(|(name, url)| Some((name.into(), LoginUrl::read(url.as_ref()?).masked_login())));
     v1::AppSettings {
         domain: settings.domain.clone(),
         wildcard: super::certificates::wildcard(settings, now),
@@ -307,7 +300,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
             .mail
             .as_ref()
             .and_then(|mail| Some(mail.oauth.as_ref()?.client_id.clone())),
-        mail_relay: settings.mail.as_ref().map(|mail| without_password(&mail.url)),
+        mail_relay: settings.mail.as_ref().map(|mail| LoginUrl::read(&mail.url).masked_password()),
         mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
         acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
         acme_eab_id: acme.and_then(|it| Some(it.external_account.as_ref()?.id.clone())),

@@ -2,9 +2,9 @@
 
 use scp_model::{
     Kind, NodeId, ProjectId, Subject,
-    app::settings::without_login,
     backup::BackupSchedule,
     database::{Database, Encryption},
+    login_url::LoginUrl,
     message,
     resource::Resource,
     tenancy::City,
@@ -112,7 +112,11 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
     let settings = state.app_settings();
     let mirrors = [&settings.registries.pypi, &settings.registries.npm, &settings.registries.composer];
     let urls = settings.mail.iter().map(|relay| &relay.url).chain(mirrors.into_iter().flatten());
-    let with_login = listed(urls.filter(|url| url.contains('@')).map(|url| without_login(url)));
+    let with_login = listed(
+        urls.map(|url| LoginUrl::read(url))
+            .filter(|url| url.user().is_some())
+            .map(|url| url.without_secrets()),
+    );
     steps.extend(with_login.map(|urls| {
         step(
             "relay_and_mirrors",

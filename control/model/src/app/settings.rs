@@ -61,36 +61,6 @@ pub struct MailOauth {
     pub scope: String,
 }
 
-/// The URL used to connect to a mail relay. A relay with a login always requires TLS, whatever the URL's
-/// options are.
-pub fn relay_url(stated: &str) -> String {
-    let Some(rest) = stated.strip_prefix("smtp://") else { return stated.to_owned() };
-    let place = rest.split(['?', '#']).next().unwrap_or(rest);
-    let (server, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    let Some((_, host)) = server.rsplit_once('@') else { return stated.to_owned() };
-    // Make the port explicit, because adding the TLS option would change the default port from 25 to 587.
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let port = if has_port || rest.contains("tls=") { "" } else { ":25" };
-    format!("smtp://{server}{port}{path}?tls=required")
-}
-
-/// A URL without its login and its query, either of which may be a secret.
-pub fn without_login(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    // Split at the last `@`, because an unescaped password may contain any delimiter.
-    let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
-    let place = place.split(['?', '#']).next().unwrap_or(place);
-    let host = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-    let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
-    // If the last `@` was in the path, the text after it is not the real host. In that case show only the
-    // host that a client would connect to.
-    if place.starts_with(host) && place[host.len()..].chars().next().is_none_or(|next| next == '/') {
-        format!("{scheme}://{place}")
-    } else {
-        format!("{scheme}://{}", host.split(':').next().unwrap_or(host))
-    }
-}
-
 /// City-wide settings for applications. A city has at most one such resource. The first application or load
 /// balancer creates it with the defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -296,36 +266,6 @@ impl AppSupport {
                 is_installed && self.is_of(Suite::Bookworm)
             }
             Some(root) => root.recipe().is_some_and(|recipe| self.has_language(recipe)),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{relay_url, without_login};
-
-    #[test]
-    fn a_url_is_shown_with_its_real_host_and_without_secrets() {
-        for (url, shown) in [
-            ("smtp://a:b@mail:587?tls=required", "smtp://mail:587"),
-            ("https://token@mirror/simple/?key=1", "https://mirror/simple/"),
-            ("https://other.example/@mirror.town.example/", "https://other.example"),
-            ("https://other.example?@mirror.town.example/", "https://other.example"),
-            ("smtp://user:pass/word@mail", "smtp://user"),
-        ] {
-            assert_eq!(without_login(url), shown);
-        }
-    }
-
-    #[test]
-    fn a_login_is_never_sent_to_a_relay_without_tls() {
-        for stated in ["smtp://a:b@mail:587", "smtp://a:b@mail:587?tls=opportunistic"] {
-            assert_eq!(relay_url(stated), "smtp://a:b@mail:587?tls=required");
-        }
-        assert_eq!(relay_url("smtp://a:1@mail/town"), "smtp://a:1@mail:25/town?tls=required");
-        assert_eq!(relay_url("smtp://a:b@mail?tls=required"), "smtp://a:b@mail?tls=required");
-        for stated in ["smtp://mail", "smtp://mail?tls=opportunistic", "smtps://a:b@mail"] {
-            assert_eq!(relay_url(stated), stated);
         }
     }
 }

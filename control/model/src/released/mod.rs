@@ -5,6 +5,7 @@
 //! | `formats.txt` | every field and variant of every stored type, with the level that introduced it |
 //! | `command.rs` | the encodings of commands that the current types have absorbed |
 //! | `actor.rs` | the encoding of [`Actor`](crate::Actor) |
+//! | `url.rs` | the form of a URL in audit entries and approvals |
 //!
 //! Whatever a released version can express is written in that version's bytes, so both versions read it during an upgrade.
 //! `tests/formats.rs` fails when a stored type departs from `formats.txt` in a way that a released version would misread.
@@ -12,6 +13,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod command;
+pub mod url;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 

@@ -14,14 +14,12 @@ use std::collections::BTreeMap;
 use scp_model::{
     Command, Digest, Level, Name, Report, RequestId,
     annotation::AnnotationChange,
-    app::{
-        App, CronJob, Program,
-        settings::{AppSettings, without_login},
-    },
+    app::{App, CronJob, Program, settings::AppSettings},
     backup_target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
     command::{Amend, ChangeDirectory, ChangeLogins, ChangeOperation, SealSecrets, SetTotp},
     keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
+    released::url::without_login,
     resource::Spec,
     tenancy::TotpSecret,
     vm_control::VmAction,

@@ -8,7 +8,7 @@ use std::{io, sync::Mutex, time::Duration};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 pub use reqwest::Url;
 use reqwest::{Certificate, ClientBuilder, Proxy};
-use scp_model::outbound::OutboundProxy;
+use scp_model::{login_url::LoginUrl, outbound::OutboundProxy};
 
 pub use self::forward::{Loopback, Request, connect, refuse};
 use crate::lock;
@@ -42,7 +42,7 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
     };
     setting().or_else(|| {
         let text = variable(name).or_else(|| variable("all_proxy"))?;
-        let url = Url::parse(&if text.contains("://") { text } else { format!("http://{text}") }).ok()?;
+        let url = proxy_variable(&text)?;
         let exceptions = variable("no_proxy").unwrap_or_default();
         Some(OutboundProxy {
             url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
@@ -51,6 +51,12 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
             ..OutboundProxy::default()
         })
     })
+}
+
+/// Parses the value of a variable such as `https_proxy`. A proxy has no path, so its last `@` ends the login.
+fn proxy_variable(text: &str) -> Option<Url> {
+    let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+    Url::parse(&format!("{scheme}://{}", LoginUrl::read(rest).escaped().ok()?)).ok()
 }
 
 /// The decoded user and password of a URL.

@@ -6,6 +6,7 @@ use axum::extract::Path;
 use scp_model::{
     Kind,
     alert::Alert,
+    login_url::LoginUrl,
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -25,9 +26,14 @@ impl Served for Alert {
     type Change = v1::NothingToChange;
 
     fn view(&self, _: &State, _: &Resource) -> Self::View {
+        let is_mail = self.address.starts_with("mailto:");
         v1::Alert {
-            address: self.address.clone(),
-            relay: self.relay.as_deref().map(alert::without_password),
+            address: if is_mail {
+                self.address.clone()
+            } else {
+                LoginUrl::read(&self.address).masked_password()
+            },
+            relay: self.relay.as_deref().map(|url| LoginUrl::read(url).masked_password()),
             told: self.told.keys().cloned().collect(),
         }
     }

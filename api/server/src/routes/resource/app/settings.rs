@@ -10,6 +10,7 @@ use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey,
     app::settings::{AddedRoot, AppSettings, MailRelay},
     command::{ChangeResource, CreateResource},
+    login_url::LoginUrl,
     network::spec::ExternalNetwork,
     resource::Spec,
     site::check_host,
@@ -158,7 +159,8 @@ fn mail_address(text: &str) -> Result<String, String> {
     }
 }
 
-fn url(text: String, schemes: &[&str]) -> Result<String, String> {
+fn url(text: &str, schemes: &[&str]) -> Result<String, String> {
+    let text = LoginUrl::read(text).escaped().map_err(|error| error.to_string())?;
     let is_url = schemes.iter().any(|it| text.starts_with(it)) && text.bytes().all(|c| c.is_ascii_graphic());
     if is_url { Ok(text) } else { Err(format!("is a URL that begins with {}", schemes.join(" or "))) }
 }
@@ -201,7 +203,7 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
             _ => return invalid.add("registries", "there are pypi, npm, composer and debian"),
         };
         *registry = optional(Some(text), None)
-            .and_then(|it| invalid.take("registries", url(it, &["https://", "http://"])));
+            .and_then(|it| invalid.take("registries", url(&it, &["https://", "http://"])));
     }
     for name in &body.remove_runtimes {
         let root = Name::new(name).ok().and_then(|name| settings.roots.remove(&name));

@@ -35,7 +35,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
             || body.acme_wildcard == Some(true);
         return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
     };
-    let Some(directory) = invalid.take("acme_directory", url(directory, &["https://"])) else { return };
+    let Some(directory) = invalid.take("acme_directory", url(&directory, &["https://"])) else { return };
     let contact = optional(body.acme_contact.as_deref(), before.contact.as_deref());
     let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
     let root = optional(body.acme_root.as_deref(), before.root.as_deref());

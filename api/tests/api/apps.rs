@@ -224,7 +224,7 @@ async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
 async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() {
     let city = FakeCity::risen().await;
     let id = push(&city, "member", "shop", json!({})).await.ok()["id"].clone();
-    let balancer = json!({ "id": id, "name": "front", "protocol": "tcp", "settings": { "member_port": 80 } });
+    let balancer = json!({ "id": id, "name": "front", "protocol": "tcp", "settings": { "member_port": 80, "allow": ["0.0.0.0/0"] } });
     assert_eq!(city.post("stranger", "/v1/load-balancers", balancer).await.invalid(), ["id"]);
 
     let balancer = json!({ "name": "front", "protocol": "http", "settings": {} });

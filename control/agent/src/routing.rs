@@ -185,12 +185,13 @@ impl Builder<'_> {
                     namespace: None,
                     address: everywhere(port),
                     pool: pool_name(resource.key()),
+                    sources: balancer.sources.clone(),
                 };
                 self.routing.listeners.extend(port.map(listener));
                 None
             }
             Front::Private(front) => {
-                self.routing.listeners.extend(self.private_listener(resource, front));
+                self.routing.listeners.extend(self.private_listener(resource, balancer, front));
                 None
             }
             Front::Closed => None,
@@ -205,11 +206,21 @@ impl Builder<'_> {
     }
 
     /// Returns the TCP route of a private load balancer, or `None` if its network is not set up on this node.
-    fn private_listener(&self, resource: &Resource, front: &PrivateFront) -> Option<TcpRoute> {
+    fn private_listener(
+        &self,
+        resource: &Resource,
+        balancer: &LoadBalancer,
+        front: &PrivateFront,
+    ) -> Option<TcpRoute> {
         let address = (front.address?, front.port?).into();
         let mut here = network::networks_here(self.state, self.node.id).into_iter();
         let (_, router) = here.find(|(network, _)| *network == front.network)?;
-        Some(TcpRoute { namespace: Some(router.namespace()), address, pool: pool_name(resource.key()) })
+        Some(TcpRoute {
+            namespace: Some(router.namespace()),
+            address,
+            pool: pool_name(resource.key()),
+            sources: balancer.sources.clone(),
+        })
     }
 
     /// Adds the routes of shares: for this node's own mounts, and for VMs at each share's address in their
@@ -234,7 +245,12 @@ impl Builder<'_> {
                 {
                     let address = (IpAddr::V4(address), port).into();
                     let namespace = Some(router.namespace());
-                    self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone() });
+                    self.routing.listeners.push(TcpRoute {
+                        namespace,
+                        address,
+                        pool: pool.clone(),
+                        sources: None,
+                    });
                 }
                 self.routing
                     .pools
@@ -258,7 +274,7 @@ impl Builder<'_> {
             Some(Backend { id, place, namespace, address, is_draining: false })
         });
         let (namespace, address) = (Some(router.namespace()), (address, ISCSI_PORT).into());
-        self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone() });
+        self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone(), sources: None });
         self.routing.pools.insert(pool, Pool { backends: target.into_iter().collect(), ..Pool::default() });
     }
 

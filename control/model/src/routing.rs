@@ -5,7 +5,10 @@
 //!   client ─▶ TCP listener ───────┴─▶ pool ─▶ backend here, or through the gateway on its node
 //! ```
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +67,9 @@ pub struct TcpRoute {
     pub namespace: Option<String>,
     pub address: SocketAddr,
     pub pool: String,
+    /// The ranges of the clients that are admitted; `None` admits all.
+    #[serde(default)]
+    pub sources: Option<BTreeSet<IpRange>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, staff::AccessRule};
+use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, network::IpRange, staff::AccessRule};
 
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +146,9 @@ pub struct LoadBalancer {
     /// If `None`, the router checks members as it checks the instances of applications.
     #[serde(default, with = "Since::<3>")]
     pub monitor: Option<Monitor>,
+    /// The source ranges that may connect over TCP; `None` admits everybody. An HTTP front has its site's rule instead.
+    #[serde(default, with = "Since::<5>")]
+    pub sources: Option<BTreeSet<IpRange>>,
 }
 
 impl LoadBalancer {
@@ -160,6 +163,7 @@ impl LoadBalancer {
             is_sticky: false,
             is_round_robin: false,
             monitor: None,
+            sources: None,
         }
     }
 

@@ -3,12 +3,13 @@ import { may } from "../api/access";
 import { send } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Reference } from "../api/types";
-import { inProject, on, option } from "../forms/command";
+import { inProject, on, option, splitList } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
 import {
   action,
   advanced,
   destructive,
+  type Field,
   nameField,
   numberField,
   objectField,
@@ -29,6 +30,15 @@ import { Table } from "../ui/Table";
 type Balancer = Api["LoadBalancerResource"];
 const BALANCERS: Place = { path: "load-balancers", noun: "lb" };
 
+const EVERYBODY = "0.0.0.0/0";
+
+const allowField = (initial?: string): Field => ({
+  label: t("Networks that may connect"),
+  placeholder: "203.0.113.0/24",
+  hint: t("{range} admits everybody.", { range: EVERYBODY }),
+  initial,
+});
+
 const create = () =>
   may.write() &&
   action(t("Create a load balancer"), () => ({
@@ -40,6 +50,7 @@ const create = () =>
         { value: "http", text: "HTTP(S)" },
         { value: "tcp", text: "TCP" },
       ]),
+      allow: { ...allowField(), when: (it) => it.protocol === "tcp" },
       member: orNone(objectField(t("First member"), "/v1/vms")),
       member_port: numberField(t("Port of the members"), 80, 1, 65_535),
       route: advanced({
@@ -59,6 +70,7 @@ const create = () =>
         "create",
         it.name,
         it.protocol === "tcp" && "--tcp",
+        it.protocol === "tcp" && option("--allow", splitList(it.allow).join(",")),
         option("--member", it.member),
         option("--member-port", it.member_port),
       ],
@@ -70,6 +82,7 @@ const create = () =>
         add_members: [it.member].filter(Boolean),
         add_routes: [it.route].filter(Boolean),
         health_path: it.health_path || undefined,
+        allow: protocol === "tcp" ? splitList(it.allow) : undefined,
       };
       const made = await send<Balancer>("POST", "/v1/load-balancers", {
         name,
@@ -79,6 +92,15 @@ const create = () =>
       } satisfies Api["LoadBalancerCreate"]);
       return thenOpen("load-balancers", made.id);
     },
+  }));
+
+const setAllowed = (item: Balancer) =>
+  action(t("Change who may connect"), () => ({
+    title: `${t("Change who may connect")}: ${item.name}`,
+    fields: { allow: allowField(item.allow?.join(", ") ?? EVERYBODY) },
+    command: ({ allow }) => on("lb set", item, option("--allow", splitList(allow).join(","))),
+    run: ({ allow }) =>
+      send("PATCH", pathOf(BALANCERS, item), { allow: splitList(allow) } satisfies Api["LoadBalancerChange"]),
   }));
 
 function Members({ item }: { item: Balancer }) {
@@ -133,7 +155,10 @@ export const balancers = screenOf<Balancer>({
   about: "One address in front of several VMs, with health checks and HTTPS.",
   owner: "project",
   create,
-  actions: (it) => [may.change(it) && deletion(BALANCERS, it, t("Its address stops answering. The VMs stay."))],
+  actions: (it) => [
+    may.change(it) && it.protocol === "tcp" && setAllowed(it),
+    may.change(it) && deletion(BALANCERS, it, t("Its address stops answering. The VMs stay.")),
+  ],
   columns: () => [
     [t("Address"), address],
     [t("Protocol"), (it) => it.protocol.toUpperCase()],
@@ -142,7 +167,9 @@ export const balancers = screenOf<Balancer>({
   essentials: (it) => [[t("Address"), address(it)]],
   facts: (it) => [
     [t("Protocol"), it.protocol.toUpperCase()],
-    [t("Routes"), <Codes of={it.routes} />],
+    it.protocol === "tcp"
+      ? [t("Networks that may connect"), <Codes of={it.allow ?? [EVERYBODY]} />]
+      : [t("Routes"), <Codes of={it.routes} />],
     [t("Port of the members"), it.member_port],
     [t("Health check"), <Codes of={[it.health_path ?? `tcp:${it.member_port}`]} />],
   ],

@@ -113,7 +113,8 @@ pub struct DatabasePublic {
     /// Id or name of the external network that the address is in; when absent, any that has a free one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,
-    /// Source ranges from which clients may connect, for example `203.0.113.0/24`; empty allows all.
+    /// Source ranges from which clients may connect, for example `203.0.113.0/24`; `0.0.0.0/0` admits everybody. Needed unless the
+    /// database is public already, in which case an empty list changes nothing.
     #[serde(default)]
     pub allow: Vec<String>,
 }

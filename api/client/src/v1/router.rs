@@ -20,6 +20,9 @@ pub struct LoadBalancer {
     pub staff_only: Option<StaffOnly>,
     /// Port of a TCP load balancer on the router's addresses.
     pub port: Option<u16>,
+    /// Source ranges from which clients may connect to a TCP load balancer. Absent if everybody may.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow: Option<Vec<String>>,
     pub router_addresses: Vec<String>,
     pub member_port: u16,
     pub members: Vec<Reference>,
@@ -113,6 +116,9 @@ pub struct LoadBalancerChange {
     pub allow_http: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub staff_only: Option<StaffOnly>,
+    /// Replaces the source ranges of a TCP load balancer's clients; `0.0.0.0/0` admits everybody. A new one needs them, unless it is private.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow: Option<Vec<String>>,
     pub round_robin: Option<bool>,
     pub monitor: Option<HealthMonitor>,
 }

@@ -158,7 +158,9 @@ impl Access {
     /// currently allowed CIDRs if the instance is already public.
     fn public(self, before: Option<Vec<String>>) -> Result<Option<v1::DatabasePublic>> {
         if self.is_public.unwrap_or(before.is_some()) {
-            let allow = self.allowed_cidrs.or(before).unwrap_or_default();
+            // Trove admits everybody unless it is given ranges.
+            let ranges = self.allowed_cidrs.or(before).filter(|ranges| !ranges.is_empty());
+            let allow = ranges.unwrap_or_else(|| vec![scp_model::network::IpRange::ALL_IPV4.to_string()]);
             return Ok(Some(v1::DatabasePublic { external_network: None, allow }));
         }
         match self.allowed_cidrs.is_some_and(|ranges| !ranges.is_empty()) {

@@ -16,6 +16,8 @@ pub const FORMAT: u32 = 1;
 /// Format version of an export with a staff-only site. It makes release 0.3 refuse the export, instead of
 /// importing the site as public.
 pub const STAFF_ONLY_FORMAT: u32 = 2;
+/// Format version of an export with a TCP load balancer that admits only some networks, which release 0.4 would open to all.
+pub const SOURCES_FORMAT: u32 = 3;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Description {
@@ -163,8 +165,15 @@ impl Description {
         let load_balancers = list::<v1::LoadBalancer>(client, id).await?;
         let is_restricted = apps.iter().any(|it| it.spec.staff_only.is_some())
             || load_balancers.iter().any(|it| it.spec.staff_only.is_some());
+        let format = if load_balancers.iter().any(|it| it.spec.allow.is_some()) {
+            SOURCES_FORMAT
+        } else if is_restricted {
+            STAFF_ONLY_FORMAT
+        } else {
+            FORMAT
+        };
         Ok(Self {
-            format: if is_restricted { STAFF_ONLY_FORMAT } else { FORMAT },
+            format,
             project,
             data_rules: client.get_data_rules(id).await?.rules,
             data_classes: parts.data_classes.clone(),

@@ -21,7 +21,7 @@ use scp_package::dump::{self, DumpError, Engine};
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED,
     checksums::{self, Checksums},
-    description::{Description, FORMAT, Item, STAFF_ONLY_FORMAT, Secrets},
+    description::{Description, FORMAT, Item, SOURCES_FORMAT, Secrets},
     share_tar,
 };
 use crate::{
@@ -121,10 +121,10 @@ fn description(text: &str) -> Result<Description> {
         format: u32,
     }
     let Head { format } = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
-    if ![FORMAT, STAFF_ONLY_FORMAT].contains(&format) {
+    if !(FORMAT..=SOURCES_FORMAT).contains(&format) {
         return Err(refused(
             DESCRIPTION,
-            format!("it has format {format}, and this program reads {FORMAT} and {STAFF_ONLY_FORMAT}"),
+            format!("it has format {format}, and this program reads {FORMAT} to {SOURCES_FORMAT}"),
         )
         .remedy("use the release of scpctl that wrote it, or a later one"));
     }

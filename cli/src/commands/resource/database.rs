@@ -79,9 +79,9 @@ pub enum Command {
         #[arg(long)]
         network: Option<String>,
         /// Also give it a public address
-        #[arg(long)]
+        #[arg(long, requires = "allow")]
         public: bool,
-        /// Who may connect from outside, for example 203.0.113.0/24 [default: everybody]
+        /// Who may connect from outside, for example 203.0.113.0/24; 0.0.0.0/0 for everybody
         #[arg(long, value_name = "RANGE", value_delimiter = ',', requires = "public")]
         allow: Vec<String>,
         /// Protect it against deletion

@@ -22,7 +22,7 @@ use crate::{
 /// Load balancers for VMs: HTTP(S) by host name, or TCP by port
 ///
 ///   scpctl lb create site --selector role=web --member-port 8080 --health-path /health
-///   scpctl lb create ldap --tcp --member-port 389 --member ldap-1 --member ldap-2
+///   scpctl lb create ldap --tcp --allow 192.168.0.0/16 --member-port 389 --member ldap-1 --member ldap-2
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
@@ -124,6 +124,9 @@ pub struct Options {
     allow_http: Option<bool>,
     #[command(flatten)]
     staff: StaffOptions,
+    /// Who may connect over TCP, for example 203.0.113.0/24; 0.0.0.0/0 for everybody. Replaces the present ranges
+    #[arg(long, value_name = "RANGE", value_delimiter = ',')]
+    allow: Vec<String>,
     /// Let members take turns, instead of choosing the least busy one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     round_robin: Option<bool>,
@@ -163,6 +166,7 @@ impl Options {
             add_routes: self.route.clone(),
             allow_http: self.allow_http,
             staff_only: self.staff.change(),
+            allow: (!self.allow.is_empty()).then(|| self.allow.clone()),
             ..LoadBalancerChange::default()
         }
     }
@@ -204,6 +208,11 @@ impl Shown for LoadBalancer {
                 ("plain http", yes_no(self.allow_http)),
                 ("access", staff::describe(self.staff_only.as_ref())),
             ]);
+        } else {
+            rows.push((
+                "allowed",
+                self.allow.as_ref().map_or_else(|| "everybody".into(), |ranges| ranges.join(", ")),
+            ));
         }
         rows
     }

@@ -183,6 +183,10 @@ catalogue! {
 
     // Staff-only sites.
     too_many_staff_entries(groups, networks) = "staff groups: at most {groups}; staff networks: at most {networks}";
+    too_many_sources(limit) = "allowed networks: at most {limit}";
+    sources_needed() =
+        "is needed: name the networks that may connect, such as --allow 203.0.113.0/24, or 0.0.0.0/0 for everybody";
+    sources_need_tcp() = "needs a TCP load balancer; an HTTP one has a rule for staff";
     staff_group_invalid(limit) = "a group's name has 1 to {limit} bytes, and neither control characters nor |";
     login_host_taken(label) =
         "the login page needs the host name of the application or load balancer {label}: delete that, and create it again";

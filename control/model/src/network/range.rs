@@ -35,6 +35,9 @@ fn bits(address: IpAddr) -> u8 {
 }
 
 impl IpRange {
+    /// `0.0.0.0/0`.
+    pub const ALL_IPV4: Self = Self { first: IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), prefix: 0 };
+
     /// Creates a range from its first address.
     pub fn new(first: IpAddr, prefix: u8) -> Result<Self, RangeError> {
         let range = Self::around(first, prefix)?;

@@ -23,6 +23,7 @@ const STAFF_GROUPS_MAX: usize = 10;
 const GROUP_BYTES_MAX: usize = 200;
 const STAFF_NETWORKS_MAX: usize = 100;
 const MEMBERS_MAX: usize = 200;
+const SOURCES_MAX: usize = 100;
 /// Maximum length of a generated subdomain's stem, leaving room for a number within a DNS label.
 const STEM_BYTES_MAX: usize = 55;
 
@@ -190,6 +191,9 @@ pub(super) fn load_balancer(
     }
     if asked.members.len() > MEMBERS_MAX || asked.selector.len() > crate::limits::LABELS_MAX {
         return Err(Rejection::LimitReached { what: "members".into(), limit: MEMBERS_MAX as u64 });
+    }
+    if asked.sources.as_ref().is_some_and(|sources| sources.len() > SOURCES_MAX) {
+        return Err(message::too_many_sources(SOURCES_MAX).limit_reached());
     }
     let is_path =
         |path: &str| path.starts_with('/') && path.len() <= 200 && path.bytes().all(|c| c.is_ascii_graphic());

@@ -1,8 +1,15 @@
 //! The listening TCP sockets. What a socket serves is looked up for each connection, so a change does not rebind it.
 
-use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use rustix::{io::Errno, net::sockopt};
+use scp_model::network::IpRange;
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -35,7 +42,20 @@ impl fmt::Display for Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Service {
     Web(Scheme),
-    Pool(String),
+    /// Byte streams to a pool, for the clients in `sources`, or for all.
+    Pool {
+        name: String,
+        sources: Option<BTreeSet<IpRange>>,
+    },
+}
+
+impl Service {
+    pub fn refuses(&self, client: IpAddr) -> bool {
+        match self {
+            Self::Pool { sources: Some(sources), .. } => !sources.iter().any(|range| range.contains(client)),
+            Self::Pool { sources: None, .. } | Self::Web(_) => false,
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -155,11 +175,13 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
         // Enter the chosen worker's runtime, so that the stream is registered there and its task runs there.
         let _entered = runtime.enter();
         let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { continue };
-        match server.table().services.get(&endpoint) {
+        match server.table().services.get(&endpoint).filter(|service| !service.refuses(address)) {
             Some(Service::Web(scheme)) => {
                 http::spawn(&server, Box::new(stream), *scheme, Origin { address, app: None })
             }
-            Some(Service::Pool(name)) => tcp::spawn(&server, stream, name.clone(), address),
+            Some(Service::Pool { name, .. }) => {
+                tcp::spawn(&server, stream, endpoint.clone(), name.clone(), address)
+            }
             None => {}
         }
     }

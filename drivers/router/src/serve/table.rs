@@ -125,9 +125,11 @@ impl Table {
         let web = web.into_iter().filter_map(|(address, scheme)| {
             Some((Endpoint { namespace: None, address: address? }, Service::Web(scheme)))
         });
-        let tcp = routing.listeners.iter().cloned().map(|routing::TcpRoute { namespace, address, pool }| {
-            (Endpoint { namespace, address }, Service::Pool(pool))
-        });
+        let tcp = routing.listeners.iter().cloned().map(
+            |routing::TcpRoute { namespace, address, pool, sources }| {
+                (Endpoint { namespace, address }, Service::Pool { name: pool, sources })
+            },
+        );
         for (endpoint, service) in web.chain(tcp) {
             if *self.services.entry(endpoint.clone()).or_insert_with(|| service.clone()) != service {
                 self.problems.push(format!("{endpoint} is configured twice; only its first use is served"));

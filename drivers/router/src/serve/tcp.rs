@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     Server,
     backend::Lease,
+    listeners::Endpoint,
     pool::{Choice, LAST_CONNECT_TIMEOUT},
 };
 
@@ -36,14 +37,27 @@ pub(super) struct Opened {
     pub stream: Box<dyn Stream>,
 }
 
-/// Serves a connection to a TCP listener.
-pub(super) fn spawn(server: &Arc<Server>, client: TcpStream, pool: String, address: IpAddr) {
+/// Serves a connection to a TCP listener, for as long as the listener admits its client's address.
+pub(super) fn spawn(
+    server: &Arc<Server>,
+    client: TcpStream,
+    endpoint: Endpoint,
+    pool: String,
+    address: IpAddr,
+) {
     let Some(permit) = server.clients.admit(address, &server.table().trusted_proxies) else { return };
     let (connections, server) = (&server.connections, server.clone());
     connections.spawn(async move {
         let _permit = permit;
         let opened = open_pool(&server, &pool).await?;
-        opened.relay(client, Some(server.settings.limits.stream_idle_time)).await
+
+        let mut tables = server.table.subscribe();
+        let refused =
+            tables.wait_for(|table| table.services.get(&endpoint).is_some_and(|it| it.refuses(address)));
+        tokio::select! {
+            result = opened.relay(client, Some(server.settings.limits.stream_idle_time)) => result,
+            Ok(_) = refused => Err(io::ErrorKind::PermissionDenied.into()),
+        }
     });
 }
 

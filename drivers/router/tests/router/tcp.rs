@@ -15,7 +15,12 @@ use crate::{client::*, origin::*, rig::*};
 pub const BALANCER: &str = "127.0.0.1:5000";
 
 pub fn listener(namespace: Option<&str>) -> TcpRoute {
-    TcpRoute { namespace: namespace.map(Into::into), address: BALANCER.parse().unwrap(), pool: POOL.into() }
+    TcpRoute {
+        namespace: namespace.map(Into::into),
+        address: BALANCER.parse().unwrap(),
+        pool: POOL.into(),
+        sources: None,
+    }
 }
 
 #[tokio::test]
@@ -40,6 +45,26 @@ async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() 
         stalled.abort();
     }
     assert_eq!(rig.near.stats().await.tcp_connections, 4);
+}
+
+#[tokio::test]
+async fn a_listener_admits_only_its_sources_and_closes_the_connections_of_a_removed_one() {
+    let rig = Rig::new();
+    let _echo = echo("a");
+    let admitting = |range: &str| {
+        let mut routing = routing([rig.near.backend("a")]);
+        routing.listeners.push(TcpRoute { sources: Some([range.parse().unwrap()].into()), ..listener(None) });
+        routing
+    };
+
+    rig.apply(&admitting("127.0.0.0/8")).await;
+    let mut open = tcp(BALANCER).await;
+    read_through(&mut open, "a").await;
+
+    rig.apply(&admitting("192.0.2.0/24")).await;
+    for mut connection in [open, tcp(BALANCER).await] {
+        assert_eq!(soon(connection.read(&mut [0])).await.unwrap(), 0);
+    }
 }
 
 #[tokio::test]

@@ -267,7 +267,7 @@ fn serve_without_scpd(city: &mut City, shop: &Shop, witness: &str) -> Result<()>
 
 /// Checks that a client outside the project's networks reaches the database once it is public.
 fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
-    let shown = city.ask(server, &["db", "public", &shop.name])?;
+    let shown = city.ask(server, &["db", "public", &shop.name, "--allow", "0.0.0.0/0"])?;
     let address = shown["public"]["address"].as_str().context("it got no address outside")?.to_owned();
     let words = ["psql", "-qAt", "-h", &address, "-U", &shop.name, &shop.inner, "-c", "SELECT 1"];
     let is_reached = || -> Result<bool> {

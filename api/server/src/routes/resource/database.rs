@@ -26,6 +26,7 @@ use scp_model::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
         Restore, upgrade::FormerVersion,
     },
+    message,
     resource::{Resource, Spec},
     root::Software,
 };
@@ -99,14 +100,23 @@ fn aside(it: &Aside) -> v1::DatabaseAside {
     v1::DatabaseAside { at: it.at.into(), transactions: it.transactions }
 }
 
-fn outside(look: &Look<'_>, asked: &v1::DatabasePublic, invalid: &mut Invalid) -> Option<Outside> {
+fn outside(
+    look: &Look<'_>,
+    asked: &v1::DatabasePublic,
+    before: Option<&Outside>,
+    invalid: &mut Invalid,
+) -> Option<Outside> {
     let external = match asked.external_network.as_deref() {
         None => None,
         Some(text) => Some(invalid.take("public.external_network", look.find(Kind::ExternalNetwork, text))?),
     };
-    let everybody = ["0.0.0.0/0".to_owned()];
-    let allow = if asked.allow.is_empty() { &everybody[..] } else { &asked.allow[..] };
-    Some(Outside { external, address: None, from: ranges(allow, "public.allow", invalid)? })
+    let from = if asked.allow.is_empty() {
+        let kept = before.map(|before| before.from.clone());
+        invalid.take("public.allow", kept.ok_or_else(|| message::sources_needed().english()))?
+    } else {
+        ranges(&asked.allow, "public.allow", invalid)?
+    };
+    Some(Outside { external, address: None, from })
 }
 
 /// The engine's product name, with the version on the primary's node.
@@ -228,7 +238,7 @@ impl Served for Database {
             changed.encryption = Encryption::Converted;
         }
         if let Some(public) = &body.public {
-            changed.outside = Some(outside(look, public, invalid)?);
+            changed.outside = Some(outside(look, public, self.outside.as_ref(), invalid)?);
         }
         changed.outside = changed.outside.filter(|_| body.private != Some(true));
         if let Some(database) = &body.database {
@@ -279,7 +289,7 @@ impl Made for Database {
         let password = invalid.take("password", users::verifier(engine, &body.password, None))?;
         let outside = match &body.public {
             None => None,
-            Some(public) => Some(outside(look, public, invalid)?),
+            Some(public) => Some(outside(look, public, None, invalid)?),
         };
         // An invalid name has already been reported.
         let name = Name::new(body.name.as_str()).ok()?;

@@ -8,6 +8,8 @@ use scp_cluster::requests::QUICK;
 use scp_model::{
     Kind, Name,
     label::{LabelValue, Labels},
+    message,
+    network::IpRange,
     resource::{Of, Resource, Spec},
     site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
 };
@@ -16,6 +18,7 @@ use scp_state::State;
 use super::{
     Look, Made, Served,
     app::{change_access, change_site},
+    external::ranges,
     reference, vm_reference,
 };
 use crate::{
@@ -48,6 +51,7 @@ impl Served for LoadBalancer {
             allow_http: resource.spec.site().is_some_and(|site| site.allows_http),
             staff_only: resource.spec.site().and_then(view::staff_only),
             port,
+            allow: self.sources.as_ref().map(|sources| sources.iter().map(ToString::to_string).collect()),
             router_addresses: view::router_addresses(state),
             member_port: self.member_port,
             members: state.balanced_vms(resource, self).iter().map(|vm| vm_reference(state, vm.id)).collect(),
@@ -93,6 +97,7 @@ impl Served for LoadBalancer {
         }
         match &mut it.front {
             Front::Http(site) => {
+                invalid.check(body.allow.is_none(), "allow", message::sources_need_tcp().english());
                 change_access(site, body.staff_only.as_ref(), invalid);
                 change_site(site, &body.add_routes, &body.remove_routes, body.allow_http, invalid)
             }
@@ -104,6 +109,10 @@ impl Served for LoadBalancer {
                     "protocol",
                     "a TCP load balancer has neither routes nor sticky sessions",
                 );
+                if let Some(allow) = &body.allow {
+                    let sources = ranges(allow, "allow", invalid)?;
+                    it.sources = (!sources.contains(&IpRange::ALL_IPV4)).then_some(sources);
+                }
             }
         }
         Some(Spec::LoadBalancer(it))
@@ -152,6 +161,8 @@ impl Made for LoadBalancer {
             "member_port",
             "is needed",
         );
+        let has_sources = body.settings.allow.is_some() || !matches!(front, Front::Tcp(_));
+        invalid.check(has_sources, "allow", message::sources_needed().english());
         Self::new(front).changed(look, &body.settings, invalid)
     }
 

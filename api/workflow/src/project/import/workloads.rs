@@ -298,6 +298,7 @@ impl Import<'_> {
             !it.selector.is_empty() && self.source.vms.iter().any(|vm| vm.id == member.id && has_labels(vm))
         };
         let members = it.members.iter().filter(|member| self.has_vm(member) && !is_selected(member));
+        let everybody = || vec![scp_model::network::IpRange::ALL_IPV4.to_string()];
         let settings = v1::LoadBalancerChange {
             member_port: Some(it.member_port),
             add_members: members.map(|it| it.name.clone()).collect(),
@@ -305,6 +306,7 @@ impl Import<'_> {
             health_path: it.health_path.clone(),
             sticky: Some(it.sticky),
             staff_only: it.staff_only.clone(),
+            allow: (it.protocol == "tcp").then(|| it.allow.clone().unwrap_or_else(everybody)),
             allow_http: Some(it.allow_http),
             round_robin: Some(it.round_robin),
             monitor: it.monitor.clone(),

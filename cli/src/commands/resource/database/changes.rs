@@ -10,7 +10,7 @@ pub enum Changed {
     Public {
         /// Name or id of the database
         name: String,
-        /// Who may connect, for example 203.0.113.0/24 [default: everybody]
+        /// Who may connect, for example 203.0.113.0/24; 0.0.0.0/0 for everybody. Needed unless it is public already
         #[arg(long, value_name = "RANGE", value_delimiter = ',')]
         allow: Vec<String>,
         /// External network that the address is in [default: any that has a free one]

@@ -279,6 +279,7 @@ pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
         selector: BTreeMap::new(),
         health_path: line.setting("health").map(str::to_owned),
         is_sticky: false,
+        sources: line.setting("allow").map(|range| [range.parse().expect("a range")].into()),
     }
 }
 

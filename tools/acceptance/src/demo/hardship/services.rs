@@ -75,7 +75,7 @@ impl Services {
         let vm = create_guest(city, VM, &["--public", "--allow", "tcp:7", "--user-data", "ledger.sh"])?;
         let database =
             city.ask("n1", &["db", "create", DATABASE, "--engine", "postgres", "--members", "3", "--wait"])?;
-        let public = city.ask("n1", &["db", "public", DATABASE])?;
+        let public = city.ask("n1", &["db", "public", DATABASE, "--allow", "0.0.0.0/0"])?;
         progress!("VM {VM} and the PostgreSQL database {DATABASE} run");
         third_party::install(city, APP)?;
         let browser = Browser::of_app(city, &city.servers.outsider("citizen", CLIENT)?, APP)?;

@@ -129,8 +129,7 @@ async fn a_sandbox_has_the_programs_of_the_root_that_it_is_given() {
         fs::create_dir(tree.join("usr/local")).unwrap();
         fs::copy("/bin/busybox", bin.join("sh")).unwrap();
         let copy_libraries = "ldd /bin/busybox | grep -o '/[^ ]*' | xargs -r cp -L --parents -t usr";
-        let copied =
-            std::process::Command::new("sh").args(["-c", copy_libraries]).current_dir(&tree).status();
+        let copied = Command::new("sh").args(["-c", copy_libraries]).current_dir(&tree).status();
         assert!(copied.unwrap().success());
         symlink("sh", bin.join("sleep")).unwrap();
         Root { tree }

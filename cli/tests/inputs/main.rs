@@ -184,6 +184,11 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
     );
 }
 
+#[test]
+fn a_city_is_rebuilt_from_the_backups_of_the_last_release() {
+    play(&Options { count: 1, libvirt: true }, &["released-backup"]);
+}
+
 /// Runs only with the slow tests. Needs Chromium, and `npm ci` in `web/`.
 #[test]
 fn a_browser_creates_joins_and_restores_a_city() {

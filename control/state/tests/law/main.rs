@@ -4,6 +4,7 @@
 mod audit;
 mod backup_targets;
 mod begin_again;
+mod extremes;
 mod formats;
 mod golden;
 mod hardware;

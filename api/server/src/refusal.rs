@@ -4,6 +4,7 @@
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
     app::App,
+    message,
     resource::{Of, Resource},
     vm::VmPhase,
     volume::Volume,
@@ -57,6 +58,9 @@ impl Call {
                     "Delete something, or ask an administrator for a larger quota: {command}"
                 ))
             }
+            Rejection::Coded { message, .. } if *message == message::trash_holds_space() => trash_holds_space(),
+            Rejection::Coded { message, .. } if *message == message::trash_is_full() => Problem::from(rejection)
+                .remedy("Purge what is no longer needed: scpctl trash list; scpctl trash purge NAME"),
             Rejection::InUse { subject: Subject::Image(image), .. } => self.image_in_use(*image, rejection),
             Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Volume => {
                 volume_in_use(state, *key, rejection)
@@ -188,6 +192,14 @@ impl Call {
             seen[0].spec.name
         ))
     }
+}
+
+/// The refusal of something that would fit if the trash were empty. It names no entry, because most may belong to other projects.
+pub(crate) fn trash_holds_space() -> Problem {
+    Problem::new(Code::NoRoom, message::trash_holds_space().english()).remedy(
+        "Choose a smaller size, or purge entries; those of other projects need an administrator: \
+         scpctl trash list -A; scpctl trash purge NAME",
+    )
 }
 
 /// Whether resources of any project can use the subject.

@@ -12,7 +12,7 @@ use crate::{
 
 /// Deleted applications, VMs, volumes and databases: list, restore, purge
 ///
-/// They can be restored for seven days, unless their disk space is needed earlier.
+/// They can be restored for seven days, and keep their disk space until then.
 ///
 /// Examples:
 ///   scpctl trash list

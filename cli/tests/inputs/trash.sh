@@ -30,3 +30,6 @@ is_dormant() {
     done
     ! grep -q ' /run/scp/databases/.*/data ' /proc/mounts
 }
+
+# A size that each server can give once, and not twice.
+most_of_a_disk() { echo "$(scpctl node show n1 --output json | jq '.offered.disk_mib * 0.6 | floor')MiB"; }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   in use ──MoveToTrash──▶ in the trash ──PurgeFromTrash──▶ gone
-//!      ▲                         │           requested, expired, or its space is needed
+//!      ▲                         │           requested, expired, or live data is at risk
 //!      └────RestoreFromTrash─────┘
 //! ```
 //! An entry is the [`Resource`] that holds the data, marked as [`Trashed`]. It keeps its replicas,
@@ -75,9 +75,9 @@ pub struct VmPart {
 pub enum PurgeReason {
     Requested,
     Expired,
-    /// A disk is nearly full, or something in use needs the capacity.
+    /// A disk is nearly full, or a lost replica of live data needs the space.
     SpaceNeeded,
-    /// The project's trash has too many entries.
+    /// The project's trash has too many entries. Only below level 5.
     TooMany,
     ProjectDeleted,
     /// The only current replica was on a server or disk that was abandoned.
@@ -121,6 +121,15 @@ impl Resource {
     /// The name of [`Self::trash_subject`].
     pub fn trash_name(&self) -> &Name {
         self.deleted_vm().map_or(&self.name, |vm| &vm.spec.name)
+    }
+
+    /// The size of a volume or a database, in MiB; 0 for other kinds.
+    pub fn disk_mib(&self) -> u64 {
+        match &self.spec {
+            Spec::Volume(volume) => volume.size_mib,
+            Spec::Database(database) => database.resources.disk_mib,
+            _ => 0,
+        }
     }
 
     /// The images that have to exist as long as this resource does.

@@ -24,7 +24,7 @@ use crate::{
     apps::NewInstance,
     board::{Board, Slot},
     placeable::Placeable,
-    remedy::{remedy, start_server},
+    remedy::{purge_trash, remedy, start_server},
     replicated::{Data, Replicated},
 };
 
@@ -36,10 +36,11 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     let nodes = verdicts(&board, |slot| board.obstacle(vm, slot));
     let feasible = nodes.iter().filter(|verdict| verdict.obstacle.is_none()).count();
     let helpless = feasible == 0 && is_waiting(state, vm);
+    let cure = || purge_trash(state, Subject::Vm(vm.id)).unwrap_or_else(|| remedy(state, &board, vm));
     Some(Explanation {
         vm: vm.id,
         summary: summary(state, vm, feasible, now),
-        remedy: helpless.then(|| remedy(state, &board, vm)).or_else(|| hold_remedy(state, vm, now)),
+        remedy: helpless.then(cure).or_else(|| hold_remedy(state, vm, now)),
         nodes,
     })
 }
@@ -146,7 +147,7 @@ fn judge_copies<'a>(
     match feasible(&others) {
         0 => (
             format!("{placed} No further node is feasible."),
-            restart.or_else(|| Some(remedy(state, board, copies))),
+            restart.or_else(|| purge_trash(state, copies.unit().subject())).or_else(|| Some(remedy(state, board, copies))),
         ),
         count => (format!("{placed} Further nodes that are feasible: {count}."), restart),
     }

@@ -11,7 +11,7 @@
 //!                                ├─ routing   ServeShare, MoveRouterAddress: where shares and the router's address are
 //!                                ├─ apps      StepApp: rollouts, instances, tasks, scaling and cron
 //!                                ├─ images    AssignImage: image replicas where they are needed
-//!                                ├─ trash     PurgeFromTrash: entries that have expired, or are in the way
+//!                                ├─ trash     PurgeFromTrash: entries that have expired, or block a rebuild
 //!                                └─ residency SetDataRules: pending rules, once all data complies
 //!  choose_voters   Raft voters           explain   reasons for a VM's, volume's or database's placement
 //!  survives        fault tolerance       staying   units that cannot leave a draining node

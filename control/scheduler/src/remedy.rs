@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use scp_model::{Name, ProjectId, Resources, explain::Obstacle, node::Node, vm::Vm};
+use scp_model::{Name, ProjectId, Resources, Subject, explain::Obstacle, node::Node, vm::Vm};
 use scp_state::State;
 
 use crate::{
@@ -25,6 +25,12 @@ pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<
         .or_else(|| add_disk(board, unit))
         .or_else(|| install_engine(board, unit))
         .unwrap_or_else(|| add_node(board, unit))
+}
+
+/// Suggests purging the trash, if that would suffice. It names no entry, because most may belong to other projects.
+pub(crate) fn purge_trash(state: &State, subject: Subject) -> Option<String> {
+    let remedy = "Deleted objects in the trash hold the space. See `scpctl trash list -A`, then `scpctl trash purge NAME`.";
+    state.is_blocked_by_trash(subject).then(|| remedy.to_owned())
 }
 
 /// The obstacle that would remain for the unit on this node after the given fix is applied to the node.

@@ -1,11 +1,10 @@
-//! Plans `PurgeFromTrash` for an entry that has expired, and for the oldest entry of a disk
+//! Plans `PurgeFromTrash` for an entry that has expired. The oldest entry of a disk is purged earlier only
 //!
-//! - on which something in use would be placed if the trash were not there,
-//! - on which more is promised than it offers, because a volume has grown or the overcommit ratio was lowered, or
-//! - that is nearly full ([`purges_for_full_disks`]).
+//! - if the replacement of a lost replica of live data would fit there without the trash, or
+//! - if the disk is nearly full ([`purges_for_full_disks`]).
 //!
-//! One entry of a node is purged at a time, and the next when its space is free, so no more is purged than is needed.
-//! Nothing is purged for a workload that would not fit anyway.
+//! Everything else waits for the trash to expire: new objects, drains and moves. One entry of a node is purged at a time, and
+//! the next when its space is free, so no more is purged than is needed.
 
 use std::collections::BTreeMap;
 
@@ -36,18 +35,13 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
     if !expired.is_empty() {
         return expired;
     }
-    let overcommitted = state.nodes_up().find_map(|node| {
-        let mut disks = std::iter::once(None).chain(state.disks_on(node.id).map(|(id, _)| Some(id)));
-        disks.find_map(|disk| {
-            let is_over = state.overcommitted_mib(node, disk) > 0;
-            is_over.then(|| oldest_on(state, node.id, now, |copy| copy.disk == disk))?
-        })
-    });
-    let purged = overcommitted.map(|entry| purge(entry, PurgeReason::SpaceNeeded));
     // Do not free capacity while this round is placing anything, because it is not yet known which units will
     // be left waiting.
     let is_busy = planned.any(|it| destination(state, it).is_some() || matches!(it, Command::SetDormant(_)));
-    purged.or_else(|| (!is_busy && may_be_waiting(round)).then(|| make_room(round))?).into_iter().collect()
+    if is_busy || !may_be_waiting(round) {
+        return Vec::new();
+    }
+    free_memory(round).or_else(|| purge_for_rebuild(round)).into_iter().collect()
 }
 
 /// Purges the oldest entry of each disk that is nearly full. A disk of `None` is the node's system disk. Call
@@ -98,25 +92,25 @@ fn may_be_waiting(round: &Round<'_>) -> bool {
         || state.storage.disks.values().any(|disk| !disk.takes_copies())
 }
 
-/// Frees capacity for waiting units: stops a database in the trash if freeing its memory suffices, and
-/// otherwise purges from the trash.
-fn make_room(round: &Round<'_>) -> Option<Command> {
+/// Stops a database in the trash if a waiting unit needs its memory.
+fn free_memory(round: &Round<'_>) -> Option<Command> {
     let state = round.state;
-    let awake = state
+    let (id, status) = state
         .storage
         .databases
         .iter()
-        .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()));
-    if let Some((id, status)) = awake
-        && first_placement(round, &state.without_trash(|takes| Resources { disk_mib: 0, ..takes })).is_some()
-    {
-        return Some(Command::SetDormant(SetDormant {
-            database: *id,
-            is_dormant: true,
-            basis: status.revision,
-        }));
-    }
-    let (node, command) = first_placement(round, &state.without_trash(|takes| takes))?;
+        .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()))?;
+    let supposed = state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
+    let helps = !placements(round, &supposed).is_empty();
+    helps.then_some(Command::SetDormant(SetDormant { database: *id, is_dormant: true, basis: status.revision }))
+}
+
+/// Purges an entry whose space the replacement of a lost replica needs.
+fn purge_for_rebuild(round: &Round<'_>) -> Option<Command> {
+    let state = round.state;
+    let supposed = state.without_trash(|takes| takes);
+    let (node, command) =
+        placements(round, &supposed).into_iter().find(|(_, command)| replaces_lost_replica(round, command))?;
     let needs_system_disk = matches!(command, Command::AssignMember(_));
     let helps = |copy: &TrashedCopy<'_>| match copy.disk {
         None => true,
@@ -127,8 +121,24 @@ fn make_room(round: &Round<'_>) -> Option<Command> {
     Some(purge(oldest_on(state, node, round.view.now, helps)?, PurgeReason::SpaceNeeded))
 }
 
-/// The first placement that this round would make if the state were `supposed`.
-fn first_placement(round: &Round<'_>, supposed: &State) -> Option<(NodeId, Command)> {
+/// Whether a placement adds a replica to live data that has lost one with its server or its disk.
+fn replaces_lost_replica(round: &Round<'_>, command: &Command) -> bool {
+    let state = round.state;
+    let unit = match command {
+        Command::AssignReplica(assign) => Unit::Replica(assign.volume),
+        Command::AssignMember(assign) => Unit::Member(assign.database),
+        _ => return false,
+    };
+    let is_lost = |node: NodeId, disk: Option<DiskId>| {
+        let disk = disk.and_then(|disk| state.storage.disks.get(&(node, disk)));
+        disk.is_some_and(|disk| disk.faulty_since.is_some())
+            || state.nodes.get(&node).is_some_and(|node| !node.is_up() && round.must_leave(unit, node))
+    };
+    !state.is_trashed(unit.subject()) && state.disks_of(unit).into_iter().any(|(node, disk)| is_lost(node, disk))
+}
+
+/// The placements that this round would make if the state were `supposed`.
+fn placements(round: &Round<'_>, supposed: &State) -> Vec<(NodeId, Command)> {
     let round = Round {
         local_apps: Default::default(),
         state: supposed,
@@ -142,7 +152,7 @@ fn first_placement(round: &Round<'_>, supposed: &State) -> Option<(NodeId, Comma
     commands.extend(evacuate::evacuate(&round, &mut board, COMMANDS_MAX));
     commands.extend(databases::databases(&round, &mut board, COMMANDS_MAX));
     commands.extend(volumes::volumes(&round, &mut board, COMMANDS_MAX));
-    commands.into_iter().find_map(|command| Some((destination(supposed, &command)?, command)))
+    commands.into_iter().filter_map(|command| Some((destination(supposed, &command)?, command))).collect()
 }
 
 /// The node whose capacity a command takes.

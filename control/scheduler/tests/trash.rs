@@ -1,4 +1,4 @@
-//! Tests that the trash is purged for live data, oldest first and only as needed, and that it leaves a drained node.
+//! Tests that the trash is purged only for endangered live data, oldest first and only as needed, and that it leaves a drained node.
 //! Each node has 100,000 MiB of disk and 4 GiB of memory.
 
 mod town;
@@ -6,19 +6,20 @@ mod town;
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Command, DiskId, Epoch, Kind, Report, ResourceId, ResourceKey, Subject,
+    Command, DiskId, Epoch, Kind, Rejection, Report, ResourceId, ResourceKey, Subject,
     command::{AddDisk, ChangeResource, DrainNode, MoveToTrash, RemoveDisk},
     database::{Backup, Database, DatabaseStatus, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
     image::UPLOAD_LABEL,
     label::LabelValue,
+    message,
     op::{Acks, Role},
     resource::Spec,
     trash::RETENTION_S,
     volume::Volume,
 };
-use scp_scheduler::purges_for_full_disks;
+use scp_scheduler::{explain_copies, purges_for_full_disks};
 use town::{PROJECT, Town};
 
 fn volume(size_mib: u64) -> Spec {
@@ -101,39 +102,53 @@ fn settle(town: &mut Town) {
 }
 
 #[test]
-fn a_loop_that_creates_and_deletes_never_runs_out_of_disk_or_memory() {
+fn a_new_object_waits_for_the_trash() {
     let mut town = Town::with_postgres(&["n1"]);
-    for number in 1..=10 {
-        create_and_delete(&mut town, number, volume(30_000));
-    }
-    assert_eq!(trash(&town), [8, 9, 10], "the oldest go, and no more than needed");
-    for number in 11..=14 {
-        create_and_delete(&mut town, number, database(1500));
-    }
-    assert_eq!(trash(&town), [8, 9, 10, 11, 12, 13, 14], "memory costs no entry");
+    (1..=3).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
+    (4..=7).for_each(|number| _ = create_and_delete(&mut town, number, database(1500)));
+    let waiting = create(&mut town, 8, volume(30_000));
+    let too_large = create(&mut town, 9, volume(200_000));
+    assert_eq!(trash(&town), [1, 2, 3, 4, 5, 6, 7]);
+
+    let remedy = |key| explain_copies(&town.state, key).and_then(|it| it.remedy).expect("it has no node");
+    assert!(remedy(waiting).contains("scpctl trash purge"));
+    assert!(!remedy(too_large).contains("trash"));
 }
 
 #[test]
-fn nothing_is_purged_for_what_would_not_fit_anyway() {
-    let mut town = Town::with_postgres(&["n1"]);
-    create_and_delete(&mut town, 1, volume(30_000));
-    create(&mut town, 2, volume(200_000));
-    create(&mut town, 3, database(64_000));
-    assert_eq!(trash(&town), [1]);
+fn a_new_volume_takes_no_space_from_the_trash_for_its_further_replicas() {
+    let mut town = Town::with_postgres(&["n1", "n2"]);
+    create_and_delete(&mut town, 1, volume(60_000));
+    let id = create(&mut town, 2, Spec::Volume(Volume::new(60_000, 2))).id;
+    assert_eq!((town.state.storage.volumes[&id].replicas.len(), trash(&town)), (1, vec![1]));
 }
 
 #[test]
-fn a_volume_grows_into_the_trash() {
-    let mut town = Town::with_postgres(&["n1"]);
+fn a_lost_replica_takes_space_from_the_trash() {
+    let mut town = Town::with_postgres(&["n1", "n2", "n3"]);
+    let id = create(&mut town, 1, Spec::Volume(Volume::new(60_000, 2))).id;
+    (2..=3).for_each(|number| _ = create_and_delete(&mut town, number, volume(25_000)));
+    let holders: Vec<_> = town.state.storage.volumes[&id].replicas.keys().copied().collect();
+    let lost = holders.iter().find(|node| **node != town.leader()).expect("it has two replicas");
+    let lost = town.node_name(*lost).to_owned();
+
+    town.kill(&lost);
+    town.pass_ms(u64::from(town.state.settings.rebuild_delay_s) * 1000);
+    settle(&mut town);
+    assert_eq!(trash(&town), [3], "the oldest goes, and no more than needed");
+    assert!(town.state.storage.volumes[&id].replicas.keys().any(|node| !holders.contains(node)));
+}
+
+#[test]
+fn a_volume_does_not_grow_into_the_trash() {
+    let mut town = Town::of(&["n1"], 5);
     (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
     let id = create(&mut town, 3, volume(30_000)).id;
     let mut grow = |size_mib| {
         town.lead(Command::ChangeResource(Box::new(ChangeResource { id, basis: 1, spec: volume(size_mib) })))
     };
-    grow(101_000).expect_err("the disk is smaller");
-    grow(60_000).expect("the trash gives way");
-    settle(&mut town);
-    assert_eq!(trash(&town), [2]);
+    assert!(matches!(grow(101_000), Err(Rejection::NoRoom { .. })));
+    assert_eq!(grow(60_000), Err(message::trash_holds_space().limit_reached()));
 }
 
 #[test]

@@ -149,8 +149,8 @@ pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Addresses of one node's network interfaces that the state stores.
 pub const INTERFACES_MAX: usize = 64;
 
-/// Maximum entries in one project's trash; beyond it the oldest is purged. This keeps a script that creates
-/// and deletes in a loop from growing the state without bound.
+/// With this many entries in its trash, a project gets no new VM, volume, database or application. This keeps a script that
+/// creates and deletes in a loop from growing the state without bound.
 pub const TRASH_OF_PROJECT_MAX: usize = 500;
 
 /// Maximum size of an application's encoded release template, so that a status with [`RELEASES_MAX`] releases

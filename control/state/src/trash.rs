@@ -6,7 +6,13 @@ use scp_model::{
     vm::VmSpec, volume::Volume,
 };
 
-use crate::{State, apply::root_volume_id, derived};
+use crate::{
+    State,
+    apply::root_volume_id,
+    derived,
+    feasibility::{self, Room},
+    limits::TRASH_OF_PROJECT_MAX,
+};
 
 /// A volume replica or database member whose resource is in the trash.
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +139,7 @@ impl State {
     }
 
     /// How far a disk's allocations exceed what it offers, in MiB. `None` selects the node's system disk.
-    pub fn overcommitted_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
+    fn overcommitted_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         if let Some(id) = disk {
             let offered = self.storage.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
             return self.promised_on(node.id, id).saturating_sub(offered);
@@ -143,10 +149,64 @@ impl State {
         all.saturating_sub(added).saturating_sub(self.offered_by_system(node).disk_mib)
     }
 
-    /// Space that purging the trash could free on a disk, in MiB.
+    /// Space that purging the trash could free on a disk, in MiB. Below level 5, a volume may grow into it.
     pub(crate) fn reclaimable_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         let copies = self.trash_on(node.id).filter(|copy| copy.disk == disk);
         copies.map(|copy| copy.takes.disk_mib).sum::<u64>().saturating_sub(self.overcommitted_mib(node, disk))
+    }
+
+    /// Whether a project has to purge entries before it creates more data. Nothing is purged to bound the trash, so this limit
+    /// keeps one project from holding the city's disks and state with what it has deleted.
+    pub(crate) fn is_trash_full(&self, project: ProjectId) -> bool {
+        let quota_mib = self.tenancy.projects.get(&project).map_or(0, |project| project.quota.disk_mib);
+        let size_mib = self.trash_of(project).map(Resource::disk_mib).fold(0, u64::saturating_add);
+        size_mib > quota_mib || self.trash_of(project).count() >= TRASH_OF_PROJECT_MAX
+    }
+
+    /// Whether a VM, volume or database lacks a node or a replica that it would get if the trash were empty.
+    pub fn is_blocked_by_trash(&self, subject: Subject) -> bool {
+        self.trash().next().is_some()
+            && self.possible_placements(subject) < self.with_trash_space().possible_placements(subject)
+    }
+
+    /// How many of the placements that an object requests exist, or have a feasible node.
+    fn possible_placements(&self, subject: Subject) -> usize {
+        let nodes = self.nodes.values();
+        match subject {
+            Subject::Vm(id) => {
+                let Some(vm) = self.compute.vms.get(&id) else { return 0 };
+                let replicas = self.root_of(id).map(|root| Unit::Replica(root).subject());
+                let hosts = nodes.filter(|node| self.obstacle(vm, node).is_none()).take(1).count();
+                hosts + replicas.map_or(0, |root| self.possible_placements(root))
+            }
+            Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => {
+                let found = self.spec_of::<Volume>(id).zip(self.storage.volumes.get(&id));
+                let Some((volume, status)) = found else { return 0 };
+                let fits = |node: &&Node| {
+                    status.replicas.contains_key(&node.id) && !node.draining
+                        || feasibility::obstacle_of_replica(self, id, volume, node, Room::of(self, node)).is_none()
+                };
+                nodes.filter(fits).take(volume.replicas.into()).count()
+            }
+            Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
+                let found = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
+                let Some((database, status)) = found else { return 0 };
+                let fits = |node: &&Node| {
+                    let room = Room::of(self, node);
+                    let needs = self.member_needs(database.resources, Some(node.id));
+                    // A new database may still wait for its engine, so only the capacity counts.
+                    status.members.contains_key(&node.id) && !node.draining
+                        || feasibility::refusal(node).or_else(|| feasibility::shortage(needs, room)).is_none()
+                };
+                nodes.filter(fits).take(database.members.into()).count()
+            }
+            _ => 0,
+        }
+    }
+
+    /// A hypothetical state in which the disk space of the trash is free.
+    pub fn with_trash_space(&self) -> Self {
+        self.without_trash(|takes| Resources { disk_mib: takes.disk_mib, ..Resources::default() })
     }
 
     /// A hypothetical state for planning, in which the trash is purged and each of its replicas has released

@@ -32,13 +32,7 @@ function Retention({ project }: { project?: string }) {
   if (!data) return null;
   if (!data.available || data.retention_s === 0)
     return <strong>{t("This project has no trash: the deletion is final.")}</strong>;
-  return (
-    <>
-      {t("You can restore it from the trash for {time}, unless its space is needed earlier.", {
-        time: duration(data.retention_s),
-      })}
-    </>
-  );
+  return <>{t("You can restore it from the trash for {time}.", { time: duration(data.retention_s) })}</>;
 }
 
 function labelling(place: Place, item: Named): Action {

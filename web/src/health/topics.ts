@@ -29,6 +29,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^(disk_full|disk_fills_up|read_only)/, STORAGE, "disk-full/what-to-do", "servers"],
   [/^(disk_hung|slow_disk|smart_|raid_)/, STORAGE, "server-health/disks", "servers"],
   [/^disk_/, STORAGE, "volumes/disks-for-volumes", "servers"],
+  [/^trash_/, STORAGE, "trash/space", "servers"],
   [/^volume_blocks/, STORAGE, "volumes/damaged-blocks", "volumes"],
   [/^volume_replica/, STORAGE, "volumes/damaged-replicas", "volumes"],
   [/^(volume_(lost|restoring)|database_lost|recovery_)/, STORAGE, "restores", "backups"],

@@ -794,8 +794,6 @@ export const catalog: Catalog = {
   Yes: "Ναι",
   "You are logged out on this server. The others follow when the city has a quorum again.":
     "Αποσυνδεθήκατε από αυτόν τον διακομιστή. Οι υπόλοιποι ακολουθούν όταν η πόλη αποκτήσει ξανά απαρτία.",
-  "You can restore it from the trash for {time}, unless its space is needed earlier.":
-    "Η επαναφορά από τον κάδο είναι δυνατή για {time}, εκτός αν ο χώρος χρειαστεί νωρίτερα.",
   "You have no role in a project yet. An administrator can give you one.":
     "Δεν έχετε ακόμη ρόλο σε έργο. Ένας διαχειριστής μπορεί να σας δώσει.",
   "You see the last known state, from {time} ({age} old).":

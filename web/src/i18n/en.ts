@@ -692,7 +692,6 @@ export const messages = [
   "Written",
   "Yes",
   "You are logged out on this server. The others follow when the city has a quorum again.",
-  "You can restore it from the trash for {time}, unless its space is needed earlier.",
   "You have no role in a project yet. An administrator can give you one.",
   "You see the last known state, from {time} ({age} old).",
   "Your own roles",

@@ -790,8 +790,6 @@ export const catalog: Catalog = {
   Yes: "Sí",
   "You are logged out on this server. The others follow when the city has a quorum again.":
     "La sesión se cerró en este servidor. En los demás se cerrará cuando la ciudad recupere el cuórum.",
-  "You can restore it from the trash for {time}, unless its space is needed earlier.":
-    "Se puede restaurar desde la papelera durante {time}, salvo que su espacio se necesite antes.",
   "You have no role in a project yet. An administrator can give you one.":
     "Aún no tiene un rol en ningún proyecto. Un administrador puede darle uno.",
   "You see the last known state, from {time} ({age} old).":

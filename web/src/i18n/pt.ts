@@ -790,8 +790,6 @@ export const catalog: Catalog = {
   Yes: "Sim",
   "You are logged out on this server. The others follow when the city has a quorum again.":
     "A sessão terminou neste servidor. Nos outros termina quando a cidade voltar a ter quórum.",
-  "You can restore it from the trash for {time}, unless its space is needed earlier.":
-    "Pode restaurar a partir da reciclagem durante {time}, salvo se o espaço for necessário antes.",
   "You have no role in a project yet. An administrator can give you one.":
     "Ainda não tem função em nenhum projeto. Um administrador pode atribuir-lhe uma.",
   "You see the last known state, from {time} ({age} old).":

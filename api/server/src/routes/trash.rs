@@ -21,6 +21,7 @@ use crate::{
     invalid::Invalid,
     page::{ByProject, Filter, NoPhase},
     problem::{Code, shown},
+    refusal::trash_holds_space,
     v1::{self, Problem},
     view::project_reference,
 };
@@ -59,6 +60,19 @@ impl Call {
     /// Makes the next commit protect the object that it creates, if the query requests that.
     pub(super) fn protect_new(&mut self, query: v1::CreateQuery) {
         self.protects = query.protected == Some(true) && self.state.level >= Level::FOURTH;
+    }
+
+    /// Refuses the creation of an object for which only the trash has the space. Other rejections are left to the commit.
+    pub(super) fn fits_beside_trash(&self, creation: &Command) -> Result<(), Problem> {
+        let subject = scp_state::audit::subject_of(creation);
+        if self.state.trash().next().is_none() || self.state.name_of(subject).is_some() {
+            return Ok(());
+        }
+        let mut after = State::clone(&self.state);
+        if after.rehearse(self.actor(), creation).is_ok() && after.is_blocked_by_trash(subject) {
+            return Err(trash_holds_space());
+        }
+        Ok(())
     }
 
     fn sees_entry(&self, entry: &Resource) -> bool {
@@ -105,14 +119,6 @@ fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
     (outside.map(|it| it.to_string()), inside.into_iter().flatten().map(ToString::to_string).collect())
 }
 
-fn size_mib(entry: &Resource) -> u64 {
-    match &entry.spec {
-        Spec::Volume(volume) => volume.size_mib,
-        Spec::Database(database) => database.resources.disk_mib,
-        _ => 0,
-    }
-}
-
 fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     let (trashed, subject) = (entry.trashed.as_ref()?, entry.trash_subject());
     let parts = entry.deleted_vm().into_iter().flat_map(|vm| &vm.parts).map(|part| &part.spec);
@@ -123,7 +129,7 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
         kind: subject.kind().into(),
         name: entry.trash_name().to_string(),
         project: project_reference(state, entry.project?),
-        size_mib: size_mib(entry) + state.trashed_with(entry).into_iter().map(size_mib).sum::<u64>(),
+        size_mib: entry.disk_mib() + state.trashed_with(entry).into_iter().map(Resource::disk_mib).sum::<u64>(),
         volumes: disks.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() }).collect(),
         addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
         deleted_at: trashed.deleted_at.into(),

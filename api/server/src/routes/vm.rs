@@ -90,7 +90,9 @@ pub(crate) async fn create(
             .take_if(|it| it.network == VmNetwork::default() && !matches!(it.disk, VmDisk::Existing(_)));
     }
     call.protect_new(query);
-    call.commit(Command::CreateVm(Box::new(command))).await?;
+    let command = Command::CreateVm(Box::new(command));
+    call.fits_beside_trash(&command)?;
+    call.commit(command).await?;
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 

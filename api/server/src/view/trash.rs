@@ -1,9 +1,30 @@
-//! Events of the trash.
+//! Events and warnings of the trash.
 
-use scp_model::trash::{PurgeReason, TrashEvent};
+use scp_model::{
+    EventKind, Timestamp,
+    trash::{PurgeReason, TrashEvent},
+};
+use scp_state::State;
 use serde_json::{Value, json};
 
+use super::warnings::Warnings;
 use crate::{health::duration_ms, v1};
+
+/// How long `status` reports an early purge: a day, so that the next shift sees it too.
+const EARLY_PURGE_SHOWN_MS: u64 = 24 * 3_600_000;
+
+/// Warns of entries that were purged before they expired.
+pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
+    let recent = state.events.iter().rev().take_while(|event| now.since_ms(event.time) < EARLY_PURGE_SHOWN_MS);
+    let mut purges = recent.filter(|event| {
+        matches!(event.kind, EventKind::Trash(TrashEvent::Purged { reason: PurgeReason::SpaceNeeded, .. }))
+    });
+    if let Some(last) = purges.next() {
+        let message = "entries of the trash were purged early, to keep live data safe".to_owned();
+        out.add("trash_purged_early", message, "See which, and add disk space: scpctl events; scpctl storage list")
+            .since(Some(last.time));
+    }
+}
 
 pub(super) fn word(event: &TrashEvent) -> &'static str {
     match event {

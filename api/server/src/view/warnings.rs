@@ -120,6 +120,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     super::audit::warn(state, &mut out);
     clocks::warn(state, seen, &mut out);
     disks::warn(state, seen, &mut out);
+    super::trash::warn(state, seen.at, &mut out);
     super::server_health::warn(state, seen, &mut out);
     databases::warn(state, seen.names, &mut out);
     redundancy::warn(state, seen, &mut out);

@@ -191,6 +191,10 @@ catalogue! {
     login_host_taken(label) =
         "the login page needs the host name of the application or load balancer {label}: delete that, and create it again";
 
+    // The trash.
+    trash_holds_space() = "the disk space for this is held by deleted objects, which stay in the trash until they expire";
+    trash_is_full() = "the project's trash holds more than its disk quota, or too many entries";
+
     // Snapshots in the replicas of volumes.
     snapshot_not_taken() = "the volume changed while its snapshot was taken";
     snapshot_unreachable(volume) = "no server that is up has this snapshot: scpctl volume show {volume}";

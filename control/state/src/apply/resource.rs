@@ -183,6 +183,12 @@ impl Change<'_> {
             return Err(Rejection::IdTaken { subject });
         }
         self.state.may_add(kind, project, &name)?;
+        if self.state.level >= scp_model::Level::FIFTH
+            && kind.has_trash()
+            && project.is_some_and(|project| self.state.is_trash_full(project))
+        {
+            return Err(scp_model::message::trash_is_full().limit_reached());
+        }
         room_for("resources", self.state.resources.len(), RESOURCES_MAX)?;
         let spec = resources::complete(self.state, &Draft { id, name: &name, project, before: None }, spec)?;
 

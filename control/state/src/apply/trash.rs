@@ -229,7 +229,8 @@ impl Change<'_> {
             (**self.state.resources.get(&key).expect("a resource that is deleted is known")).clone();
         let project = entry.project.expect("kinds with a trash belong to projects");
         let oldest = self.state.trash_of(project).next().map(Resource::key);
-        if let Some(oldest) = oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
+        if self.state.level < Level::FIFTH
+            && let Some(oldest) = oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
         {
             self.purge(oldest, PurgeReason::TooMany);
         }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use scp_model::{
-    Kind, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
+    Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     hardware::DiskBus,
     holding::Holding,
     message,
@@ -80,7 +80,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     }
     let disk_mib = asked.size_mib - before.map_or(0, |before| before.size_mib);
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
-    has_room_to_grow(state, draft.id, disk_mib)?;
+    super::beside_trash(state, |state| has_room_to_grow(state, draft.id, disk_mib))?;
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
     let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
     if before.is_some_and(|it| *it != Volume { replicas: it.replicas, limits: it.limits, ..volume }) {
@@ -170,8 +170,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
     let lacks: Vec<String> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
-            // Count the trash as free: the scheduler purges it from an overallocated disk.
-            let free = state.free_on(node, replica.disk) + state.reclaimable_mib(node, replica.disk);
+            let trash_mib = if state.level < Level::FIFTH { state.reclaimable_mib(node, replica.disk) } else { 0 };
+            let free = state.free_on(node, replica.disk) + trash_mib;
             let name = &node.profile.name;
             (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
         })

@@ -227,6 +227,26 @@ fn a_projects_trash_is_bounded() {
     assert_eq!((names.len(), names[0]), (TRASH_OF_PROJECT_MAX, "v1"));
 }
 
+#[test]
+fn a_full_trash_refuses_new_objects_and_loses_no_entry() {
+    let mut world = World::unchecked();
+    world.run(CITY);
+    for level in 4..=5 {
+        ok(
+            &mut world,
+            &format!("update-node a protocol={level}\n update-node b protocol={level}\n raise-level"),
+        );
+    }
+    ok(&mut world, "create volume last size=1");
+    for at in 0..TRASH_OF_PROJECT_MAX {
+        ok(&mut world, &format!("create volume v{at} size=1\n trash volume v{at}"));
+    }
+    ok(&mut world, "trash volume last");
+    assert_eq!(world.state.trash().count(), TRASH_OF_PROJECT_MAX + 1);
+    refused(&mut world, "create volume more size=1", "trash");
+    ok(&mut world, "restore volume v0\n purge volume last\n create volume more size=1");
+}
+
 fn line() -> impl Strategy<Value = String> {
     let one_of = |words: &'static [&'static str]| prop::sample::select(words);
     let subject = one_of(&["vm web", "vm web", "volume data", "volume web", "database shop"]);

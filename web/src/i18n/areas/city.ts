@@ -13,6 +13,7 @@ export const texts = {
       "Uno tras otro, los servidores traspasan sus servicios, instalan las actualizaciones y se reinician si es necesario. Los servicios que no pueden moverse se interrumpen.",
       "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
     ],
+  "You can restore it from the trash for {time}.": ["Pode restaurar a partir da reciclagem durante {time}.", "Puede restaurarlo desde la papelera durante {time}.", "Μπορείτε να το επαναφέρετε από τον κάδο για {time}."],
   "Only check for updates": [
     "Apenas procurar atualizações",
     "Solo buscar actualizaciones",

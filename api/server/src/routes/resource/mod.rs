@@ -275,6 +275,9 @@ async fn create<T: Made>(
     } else {
         let command = Command::CreateResource(Box::new(create));
         may_take_hosts(&call, &command)?;
+        if matches!(T::KIND, Kind::Volume | Kind::Database) {
+            call.fits_beside_trash(&command)?;
+        }
         call.commit(command).await?;
     }
     let key = ResourceKey { kind: T::KIND, id };

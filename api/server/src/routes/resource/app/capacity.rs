@@ -22,6 +22,7 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     problem::Code,
+    refusal::trash_holds_space,
     v1::{self, CapacityQuery, Problem},
 };
 
@@ -50,8 +51,15 @@ pub(super) fn check(
 ) -> Result<v1::AppCapacity, Problem> {
     check_quota(&call.state, project, query)
         .map_err(|rejection| call.refused(None, Some(project), rejection))?;
-    // Count the trash's space as free, because the trash is purged when its space is needed.
-    let state = &call.state.without_trash(|takes| takes);
+    // Count the trash's memory as free, because its databases are stopped when that is needed.
+    let beside_trash = call.state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
+    fits(call, &beside_trash, project, query).map_err(|problem| {
+        let without_trash = call.state.without_trash(|takes| takes);
+        fits(call, &without_trash, project, query).map_or(problem, |_| trash_holds_space())
+    })
+}
+
+fn fits(call: &Call, state: &State, project: ProjectId, query: &CapacityQuery) -> Result<v1::AppCapacity, Problem> {
     let single_server = state.tunnel_nodes().count() == 1;
     let find = |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|it| it.id);
     let resized = query.resized_app.as_deref().map(find).transpose()?.and_then(|id| state.app(id));

@@ -174,6 +174,8 @@ requests! {
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
         /// Makes the volume's head on this node zero up to 256 blocks that are damaged on every replica. Returns their offsets.
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
+        /// The addresses in the node's tenant networks that have a connection to a share.
+        [64] ListShareClients { share: ResourceId } -> Result<Vec<std::net::IpAddr>, String>;
         /// Compares a range of a volume's data across its in-sync replicas. Returns `None` if one of the
         /// volume's processes was started by release 0.3.
         [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, String>;

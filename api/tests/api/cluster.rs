@@ -324,6 +324,7 @@ impl Nodes for TestCluster {
             NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
             NodeRequest::AttachDisk(it) => it.reply(&crate::disks::added("/dev/sdb", it.disk)),
             NodeRequest::GetChapPassword(it) => it.reply(&Ok("sixteen-letters!".into())),
+            NodeRequest::ListShareClients(it) => it.reply(&Ok(Vec::new())),
             NodeRequest::CompareReplicas(it) => it.reply(&Ok(None)),
             NodeRequest::ShutDown(it) => it.reply(&Ok(())),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&None),

@@ -33,3 +33,15 @@ is_dormant() {
 
 # A size that each server can give once, and not twice.
 most_of_a_disk() { echo "$(scpctl node show n1 --output json | jq '.offered.disk_mib * 0.6 | floor')MiB"; }
+
+# connect_as_guest VM SHARE: holds a connection from the VM's address to the share, as its NFS client would. A boot sector has none.
+connect_as_guest() {
+    local from && from=$(scpctl vm show "$1" --output json | jq -r '.addresses[0]')
+    local to && to=$(scpctl share show "$2" --output json | jq -r .share.address)
+    local router && router=$(ip netns list | grep -om1 '^scp-router-[0-9]*')
+    ip -n "$router" address add "$from/32" dev lo && ip -n "$router" link set lo up || return
+    ip netns exec "$router" python3 -c "
+import socket, time
+held = socket.create_connection(('$to', 2049), source_address=('$from', 0))
+time.sleep(20)" >/dev/null 2>&1 &
+}

@@ -9,4 +9,5 @@ pub mod live;
 pub mod profile;
 pub mod server_checks;
 pub mod service;
+mod share_clients;
 pub mod wire;

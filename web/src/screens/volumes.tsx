@@ -225,7 +225,15 @@ function Summary({ item }: { item: Volume }) {
 
 const placement = placementTab("volumes");
 const replicas = (it: Volume) => t("{used} of {total}", { used: inSync(it), total: it.wanted_replicas });
-const user = (it: Volume) => (it.share ? <Links to="apps" items={it.share.apps} /> : <Link to="vms" item={it.vm} />);
+function user({ share, vm }: Volume) {
+  if (!share) return <Link to="vms" item={vm} />;
+  if (!share.vms?.length) return <Links to="apps" items={share.apps} />;
+  return (
+    <>
+      {share.apps.length > 0 && <Links to="apps" items={share.apps} />} <Links to="vms" items={share.vms} />
+    </>
+  );
+}
 
 const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
   owner: "project",

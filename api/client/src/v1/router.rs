@@ -344,4 +344,7 @@ pub struct Share {
     pub dns_name: String,
     /// The applications that mount the share.
     pub apps: Vec<Reference>,
+    /// The running VMs that have the share mounted. Lists omit them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vms: Vec<Reference>,
 }

@@ -120,11 +120,12 @@ impl Shown for Share {
 }
 
 /// The rows that `show` prints for a volume that is a share.
-pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 5] {
+pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 6] {
     let address = share.address.as_ref().unwrap_or(&share.dns_name);
     [
         ("share served on", name_of(volume.written_on.as_ref())),
         ("apps", names(&share.apps)),
+        ("mounted in VMs", names(&share.vms)),
         ("network", name_of(share.network.as_ref())),
         ("dns name", share.dns_name.clone()),
         ("in a VM", format!("mount -t nfs -o {MOUNT_OPTIONS} {address}:/ /mnt")),

@@ -82,7 +82,7 @@ pub(crate) fn router_of(state: &State, network: ResourceId) -> Option<NetNumber>
 
 /// The networks that this node must set up, each with its router's number. These are the networks that have a
 /// port on this node or receive external traffic through it, and all others on the same routers.
-pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
+pub fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
     let domains = domains_here(state, me);
     domains.values().flat_map(|it| it.networks.iter().map(|network| (*network, it.number))).collect()
 }

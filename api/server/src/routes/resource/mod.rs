@@ -19,6 +19,7 @@ mod openapi;
 mod port;
 pub(crate) mod reverts;
 mod server_group;
+mod share_clients;
 mod steps;
 pub(super) mod trace;
 pub(crate) mod treaty;
@@ -341,6 +342,9 @@ async fn delete<T: Served>(
     let key = resource.key();
     call.may(actions(T::KIND).1, scope(resource.project))?;
     T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
+    if T::KIND == Kind::Volume {
+        share_clients::is_unmounted(&call, resource).await?;
+    }
     call.commit(super::trash::deletion(&call.state, &query, Command::DeleteResource(DeleteResource { key })))
         .await?;
     call.no_content()

@@ -14,7 +14,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, reference, scope, shown_again, vm_reference};
+use super::{Look, Made, Served, reference, scope, share_clients, shown_again, vm_reference};
 use crate::{
     admission::may_mount_foreign,
     authorize::{Action, Scope},
@@ -73,6 +73,12 @@ impl Served for Volume {
             snapshots_mib: snapshots.map(|it| it.saved_mib).reduce(u64::saturating_add),
             restoring: state.fill_of(resource.id).is_some() || state.is_reverting(resource.id),
         }
+    }
+
+    async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
+        let Some(share) = &mut view.share else { return };
+        let vms = share_clients::mounting_vms(call, resource).await.unwrap_or_default();
+        share.vms = vms.iter().map(|vm| vm_reference(&call.state, vm.id)).collect();
     }
 
     fn is_revert(body: &Self::Change) -> bool {
@@ -179,6 +185,7 @@ fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
         address: share.address.map(|address| address.to_string()),
         dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
         apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
+        vms: Vec::new(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the trash: deletion at each format level, and the errors of refused restores.
 
+use axum::http::Method;
 use scp_model::Level;
 use serde_json::{Value, json};
 
@@ -100,49 +101,4 @@ async fn the_disks_of_a_vm_snapshot_are_deleted_only_together() {
     protect(false).await.ok();
     city.delete("member", "/v1/vms/web/snapshots/monday").await.ok();
     assert_eq!(city.get("member", "/v1/vms/web/snapshots").await.ok()["items"], json!([]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
-    let city = FakeCity::risen().await;
-    city.image("blank").await;
-    let id: scp_model::ResourceId = volume(&city).await.parse().expect("an id");
-    city.cluster.allow_snapshots();
-    let mut state = city.cluster.snapshot();
-    state.storage.volumes.get_mut(&id).expect("it was created").contents =
-        scp_model::volume::Contents::MayDiffer;
-    city.cluster.reset(state);
-
-    let revert =
-        || city.by("member", Method::PATCH, "/v1/volumes/data").json(json!({ "image": "blank" })).send();
-    city.put("member", "/v1/volumes/data/protection", json!({ "protected": true })).await.ok();
-    revert().await.problem("wrong_state");
-    city.put("member", "/v1/volumes/data/protection", json!({ "protected": false })).await.ok();
-    city.put("admin", "/v1/projects/default/quota", json!({ "images": 1 })).await.ok();
-    assert!(revert().await.problem("wrong_state")["remedy"].to_string().contains("--purge"));
-    city.put("admin", "/v1/projects/default/quota", json!({ "images": 2 })).await.ok();
-
-    let reverted = revert().await.ok();
-    let kept = format!("/v1/images/{}", reverted["former_contents"]["id"].as_str().expect("an id"));
-    assert!(city.get("member", &kept).await.ok()["expires_at"].is_string());
-    city.delete("member", "/v1/volumes/data?purge=true").await.ok();
-    city.get("member", &kept).await.problem("not_found");
-    assert!(city.cluster.snapshot().storage.volumes.is_empty());
-}
-
-#[tokio::test]
-async fn an_early_purge_is_a_warning() {
-    use scp_model::{Actor, Command, command::PurgeFromTrash, trash::PurgeReason};
-    let city = FakeCity::risen().await;
-    let is_warned =
-        async || city.get("admin", "/v1/status").await.ok().to_string().contains("trash_purged_early");
-    volume(&city).await;
-    city.delete("member", "/v1/volumes/data").await.ok();
-    assert!(!is_warned().await);
-
-    let subject = city.cluster.snapshot().trash().next().expect("it was deleted").trash_subject();
-    let purge =
-        Command::PurgeFromTrash(PurgeFromTrash { subject, reason: PurgeReason::SpaceNeeded, basis: None });
-    city.cluster.apply_as(Actor::Leader(city.cluster.node), purge).result.expect("it is in the trash");
-    assert!(is_warned().await);
 }

@@ -92,6 +92,8 @@ pub enum Command {
     Snapshot(vm_snapshot::Snapshot),
     /// The snapshots of a VM
     Snapshots(Name),
+    /// Delete a snapshot of a VM, with the images of all its disks
+    DeleteSnapshot(vm_snapshot::Snapshot),
     /// Put all disks of a stopped VM back to a snapshot; what was written since is lost
     Revert(vm_snapshot::Revert),
     /// Set labels of a VM, or remove them: team=water owner=
@@ -186,6 +188,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Resize(order) => vm_change::resize(order, app).await,
         Command::Snapshot(snapshot) => vm_snapshot::take(snapshot, app).await,
         Command::Snapshots(Name { name }) => vm_snapshot::list(name, app).await,
+        Command::DeleteSnapshot(snapshot) => vm_snapshot::delete(snapshot, app).await,
         Command::Revert(revert) => vm_snapshot::revert(revert, app).await,
         Command::Rename { name, to } => vm_change::rename(name, to, app).await,
         Command::Delete { names, options } => vm_change::delete(&names.names, *options, app).await,

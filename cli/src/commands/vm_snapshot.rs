@@ -92,6 +92,12 @@ pub async fn list(vm: &str, app: &App) -> Result<()> {
     })
 }
 
+pub async fn delete(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
+    app.client().await?.delete_vm_snapshot(vm, app.within(vm).as_deref(), name).await?;
+    app.out.talk(format!("Snapshot {name} of VM {vm} is deleted."));
+    Ok(())
+}
+
 pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     let Snapshot { vm, name } = &revert.snapshot;
     if terminal::is_there() {

@@ -305,19 +305,12 @@ export const takeSnapshot = (vm: Vm) =>
       operate(`${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"], context),
   }));
 
-/** A snapshot consists of its images. An earlier attempt may have deleted some. */
-export const deleteSnapshot = (vm: Vm, { name, disks }: Api["VmSnapshot"]) =>
+export const deleteSnapshot = (vm: Vm, { name }: Api["VmSnapshot"]) =>
   destructive(t("Delete"), () => ({
     title: t("Delete {name}", { name }),
     loses: () => t("The VM can no longer return to this snapshot. Its disks stay."),
-    command: () => disks.length === 1 && ["image", "delete", disks[0]?.image.name, inProject(vm.project.id)],
-    async run() {
-      for (const { image } of disks) {
-        await send("DELETE", `/v1/images/${image.id}`).catch((error) => {
-          if (asApiError(error).problem.status !== 404) throw error;
-        });
-      }
-    },
+    command: () => on("vm delete-snapshot", vm, name),
+    run: () => send("DELETE", `${pathOf(VMS, vm)}/snapshots/${name}`),
   }));
 
 export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>

@@ -48,6 +48,10 @@ impl Client {
         self.json(Call::new(Method::DELETE, &["v1", "vms", vm, "migration"]).query(&within(project))).await
     }
 
+    pub async fn delete_vm_snapshot(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<()> {
+        self.delete(&["v1", "vms", vm, "snapshots", snapshot], project).await
+    }
+
     pub async fn revert_vm(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<VmSnapshot> {
         let revert = VmRevert { snapshot: snapshot.into() };
         self.json(Call::new(Method::POST, &["v1", "vms", vm, "revert"]).query(&within(project)).body(&revert))

@@ -230,6 +230,7 @@ async fn update(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bytes) -> Repl
 pub(super) async fn delete(os: &mut Os, id: ImageId) -> Result<()> {
     let image = os.state.compute.images.get(&id).ok_or_else(|| Fault::not_found("Image", &id.to_string()))?;
     os.may(action_for(image.visibility), Scope::Project(image.project))?;
+    scp_server::routes::image::is_in_no_vm_snapshot(&os.state, image)?;
     let deleted = os.commit(Command::RetireImage(RetireImage { id }), None).await;
     deleted.map_err(|fault| if fault.is(Code::WrongState) { fault.with_status(403) } else { fault })
 }

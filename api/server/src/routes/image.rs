@@ -293,7 +293,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
     Ok(About { id: valid(id), project: valid(project).id, name: valid(name), visibility })
 }
 
-/// Delete an image that no VM uses.
+/// Delete an image that no VM uses, and that is not part of a VM's snapshot.
 #[utoipa::path(delete, path = "/v1/images/{image}", tag = "images",
     params(("image", description = "id or name"), v1::OneQuery),
     responses(
@@ -310,6 +310,16 @@ pub(crate) async fn delete(
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
     let id = image.id;
     call.may(action_for(image.visibility), Scope::Project(image.project))?;
+    is_in_no_vm_snapshot(&call.state, image)?;
     call.commit(Command::DeleteImage(DeleteImage { id })).await?;
     call.no_content()
+}
+
+/// Refuses to delete one disk of a snapshot to which a VM can still be reverted.
+pub fn is_in_no_vm_snapshot(state: &scp_state::State, image: &Image) -> Result<(), Problem> {
+    let Some(part) = &image.snapshot else { return Ok(()) };
+    let Some(vm) = state.compute.vms.get(&part.vm) else { return Ok(()) };
+    let (snapshot, vm) = (&part.name, &vm.spec.name);
+    Err(Problem::new(Code::InUse, format!("image {} is a disk of snapshot {snapshot} of VM {vm}", image.name))
+        .remedy(format!("Delete the snapshot with all of its disks: scpctl vm delete-snapshot {vm} {snapshot}")))
 }

@@ -243,6 +243,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(vm_control::control_vm))
         .routes(routes!(migration::migrate_vm, migration::cancel_migration))
         .routes(routes!(vm_snapshot::list_vm_snapshots, vm_snapshot::create_vm_snapshot))
+        .routes(routes!(vm_snapshot::delete_vm_snapshot))
         .routes(routes!(vm_snapshot::revert_vm))
         .routes(routes!(vm::explain))
         .routes(routes!(probe::probe_vm))

@@ -3,15 +3,17 @@
 use axum::extract::Path;
 use scp_model::{
     Command, Name, OperationId, Subject, VmId,
-    command::RevertVm,
+    command::{DeleteImage, RevertVm},
+    image::Image,
     operation::{SnapshotVm, Work},
     vm::Vm,
+    vm_snapshot::SnapshotPart,
 };
 use scp_state::State;
 
 use super::resource::backup;
 use crate::{
-    admission::may_snapshot,
+    admission::{image::action_for, may_snapshot},
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -19,6 +21,11 @@ use crate::{
     v1::{self, Problem},
     view::backup_catalog::consistency,
 };
+
+/// The images of a VM's snapshots, without deleted ones, which stay while a volume needs their data.
+fn listed_parts(state: &State, vm: VmId) -> impl Iterator<Item = (&Image, &SnapshotPart)> {
+    state.snapshot_parts(vm).filter(|(image, _)| !image.is_deleted)
+}
 
 fn view(state: &State, vm: VmId, name: &Name) -> Option<v1::VmSnapshot> {
     let parts = state.vm_snapshot(vm, name);
@@ -49,7 +56,7 @@ pub(crate) async fn list_vm_snapshots(
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let mut names: Vec<_> =
-        call.state.snapshot_parts(vm.id).map(|(_, part)| (part.taken_at, &part.name)).collect();
+        listed_parts(&call.state, vm.id).map(|(_, part)| (part.taken_at, &part.name)).collect();
     names.sort();
     names.dedup();
     let items = names.into_iter().filter_map(|(_, name)| view(&call.state, vm.id, name)).collect();
@@ -87,6 +94,40 @@ pub(crate) async fn create_vm_snapshot(
         }
     }
     call.created(&call.made(view(&call.state, vm, &name))?)
+}
+
+/// Delete a snapshot with all of its images.
+#[utoipa::path(delete, path = "/v1/vms/{vm}/snapshots/{snapshot}", tag = "vms",
+    params(("vm", description = "id or name"), ("snapshot", description = "name"), v1::OneQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_vm_snapshot(
+    mut call: Call,
+    Path((vm, snapshot)): Path<(String, String)>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    call.may(Action::ImageManage, Scope::Project(vm.spec.project))?;
+
+    // Check all images first, so that a refusal leaves the snapshot complete.
+    let mut deletions = Vec::new();
+    for (image, _) in listed_parts(&call.state, vm.id).filter(|(_, part)| part.name.as_str() == snapshot) {
+        call.may(action_for(image.visibility), Scope::Project(image.project))?;
+        let deletion = Command::DeleteImage(DeleteImage { id: image.id });
+        call.try_out(deletion.clone())?;
+        deletions.push(deletion);
+    }
+    let last = deletions.pop().ok_or_else(|| Problem::not_found("snapshot", &snapshot))?;
+
+    for deletion in deletions {
+        call.step().commit(deletion).await?;
+    }
+    call.commit(last).await?;
+    call.no_content()
 }
 
 /// Revert all volumes of a snapshot, or none. The VM must be stopped; what was written since is lost.

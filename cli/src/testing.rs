@@ -48,6 +48,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         resized_from: None,
         migration: None,
         has_boot_volume: false,
+        deleted_with_it: Vec::new(),
         hardware: Default::default(),
         protected: false,
         labels: Default::default(),

@@ -59,6 +59,8 @@ async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
         let volume = city.get("member", &format!("/v1/volumes/{volume}")).await.ok();
         assert_eq!(volume["image"]["name"], format!("{snapshot}-{source}"));
     }
+    city.delete("member", "/v1/vms/twin?purge=true").await.ok();
+    assert_eq!(volumes(&city).await, ["data", "twin-disk2", "web"], "its data disk outlives the clone");
 }
 
 #[tokio::test]
@@ -66,6 +68,7 @@ async fn an_imported_vm_is_restored_from_the_trash() {
     let city = FakeCity::risen().await;
     city.image("disk").await;
     let imported = city.post("member", "/v1/vm-imports", order("payroll", 8)).await.ok();
+    assert_eq!(imported["vm"]["deleted_with_it"][0]["name"], "payroll-disk2");
     city.delete("member", "/v1/vms/payroll").await.ok();
     let listed = city.get("member", "/v1/trash").await.ok();
     assert_eq!(listed["items"][0]["volumes"][0]["name"], "payroll-disk2");

@@ -110,6 +110,10 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         // earlier request may have bypassed the trash.
         let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
         let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
+        if !vm.deleted_with_it.is_empty() && !is_protected {
+            let volumes: Vec<&str> = vm.deleted_with_it.iter().map(|volume| volume.name.as_str()).collect();
+            app.out.talk(format!("These volumes are deleted with {name}: {}.", volumes.join(", ")));
+        }
         if vm.phase == v1::VmPhase::Running
             && vm.volumes.len() > usize::from(has_lasting_data)
             && !is_protected

@@ -699,8 +699,6 @@ export const catalog: Catalog = {
   "The VM is not running": "Η VM δεν εκτελείται",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "Η VM σβήνει και χάνει τον δίσκο εκκίνησης και τις διευθύνσεις της.",
-  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
-    "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, όσους δίσκους εισήχθησαν μαζί της και τις διευθύνσεις της.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "Η VM μεταφέρεται σε άλλον διακομιστή ενώ λειτουργεί. Σταματά για μια στιγμή.",
   "The whole city": "Όλη η πόλη",

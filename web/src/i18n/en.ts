@@ -611,7 +611,6 @@ export const messages = [
   "The VM is no longer reachable at this address.",
   "The VM is not running",
   "The VM is switched off, and loses its boot disk and its addresses.",
-  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.",
   "The VM moves to another server while it runs. It pauses for a moment.",
   "The whole city",
   "Theme",

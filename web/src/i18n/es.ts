@@ -696,8 +696,6 @@ export const catalog: Catalog = {
   "The VM is not running": "La VM no está en ejecución",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "La VM se apaga y pierde su disco de arranque y sus direcciones.",
-  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
-    "La VM se apaga y pierde su disco de arranque, los discos que se hayan importado con ella y sus direcciones.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "La VM pasa a otro servidor sin apagarse. Se detiene un instante.",
   "The whole city": "Toda la ciudad",

@@ -696,8 +696,6 @@ export const catalog: Catalog = {
   "The VM is not running": "A VM não está em execução",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "A VM é desligada e perde o disco de arranque e os endereços.",
-  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
-    "A VM é desligada e perde o disco de arranque, os discos que tenham sido importados com ela e os endereços.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "A VM passa para outro servidor sem ser desligada. Faz uma breve pausa.",
   "The whole city": "Toda a cidade",

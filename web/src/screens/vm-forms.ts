@@ -287,8 +287,10 @@ export function vmActions(vm: Vm) {
     ...lifecycle(
       VMS,
       vm,
-      (vm.volumes?.length ?? 0) > 1
-        ? t("The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.")
+      vm.deleted_with_it?.length
+        ? t("The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.", {
+            names: vm.deleted_with_it.map((disk) => disk.name).join(", "),
+          })
         : t("The VM is switched off, and loses its boot disk and its addresses."),
       vm.volumes?.length ? "trash" : "final",
     ),

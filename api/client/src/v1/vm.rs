@@ -135,6 +135,9 @@ pub struct Vm {
     /// Whether the VM boots from a volume that existed before it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_boot_volume: bool,
+    /// The volumes, other than its boot disk, that are deleted with the VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_with_it: Vec<Reference>,
     /// A protected VM cannot be deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,

@@ -180,7 +180,7 @@ fn plan_clone(
 async fn use_snapshot(
     call: &mut Call,
     clone: VmId,
-    source: CloneSource,
+    source: &CloneSource,
     volumes: &mut [NewVolume],
 ) -> Result<(), Problem> {
     let (mut step, operation) = (call.step(), OperationId(derived(clone.0, &[b"snapshot"])));
@@ -278,24 +278,31 @@ pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem
 /// Executes the import, skipping the steps that an earlier attempt completed. Returns the notes for the user.
 async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
     if call.state.name_of(Subject::Vm(import.id)).is_none() {
-        if let Some(source) = import.source {
+        if let Some(source) = &import.source {
             Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;
         }
-        create(call, import.vm, &import.volumes).await?;
+        create(call, &import).await?;
     }
     release_images(call, import.id).await
 }
 
-async fn create(call: &mut Call, vm: v1::VmCreate, volumes: &[NewVolume]) -> Result<(), Problem> {
-    for volume in volumes {
+async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
+    for volume in &import.volumes {
         if !call.state.resources.contains_key(&volume.key) {
             resource::create_as_step::<Volume>(call, volume.order.clone()).await?;
         }
     }
-    let mut attached =
-        volumes.iter().map(|it| v1::VmVolume { volume: it.key.id.to_string(), delete_with_vm: true });
-    let vm =
-        v1::VmCreate { boot_volume: attached.next(), volumes: attached.collect(), disk_replicas: None, ..vm };
+    // A clone's data disks outlive it, like volumes that were attached by hand.
+    let mut attached = import.volumes.iter().enumerate().map(|(at, volume)| v1::VmVolume {
+        volume: volume.key.id.to_string(),
+        delete_with_vm: at == 0 || import.source.is_none(),
+    });
+    let vm = v1::VmCreate {
+        boot_volume: attached.next(),
+        volumes: attached.collect(),
+        disk_replicas: None,
+        ..import.vm.clone()
+    };
     let mut command = vm::creation(call, vm)?;
     (command.spec.image, command.spec.has_blank_disk) = (ImageId::default(), true);
     *call = call.clone().publishing();

@@ -27,6 +27,12 @@ pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
     }
 }
 
+/// The data disks that are deleted with a VM.
+fn deleted_with(state: &State, vm: &Vm) -> Vec<v1::Reference> {
+    let own = state.volumes_of(vm.id).filter(|(disk, volume)| disk.made_for == Some(vm.id) && !volume.is_root);
+    own.map(|(disk, _)| v1::Reference { id: disk.id.to_string(), name: disk.name.to_string() }).collect()
+}
+
 pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
     let spec = &vm.spec;
     let blank = || v1::Reference { id: String::new(), name: String::new() };
@@ -74,6 +80,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         locked: vm.control.is_locked,
         shutdown_timeout_s: Some(state.shutdown_timeout_s(vm.id)),
         has_boot_volume: state.boot_volume_of(vm.id).is_some(),
+        deleted_with_it: deleted_with(state, vm),
         resized_from: vm.control.resize.as_ref().map(|resize| resize.previous.flavor.to_string()),
         migration: vm.control.migration.as_ref().map(|it| Box::new(super::vm_control::migration(state, it))),
         protected: vm.is_protected,

@@ -14,6 +14,7 @@ export const texts = {
       "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
     ],
   "You can restore it from the trash for {time}.": ["Pode restaurar a partir da reciclagem durante {time}.", "Puede restaurarlo desde la papelera durante {time}.", "Μπορείτε να το επαναφέρετε από τον κάδο για {time}."],
+  "The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.": ["A VM é desligada e perde o disco de arranque, os endereços e estes discos: {names}.", "La VM se apaga y pierde su disco de arranque, sus direcciones y estos discos: {names}.", "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, τις διευθύνσεις της και αυτούς τους δίσκους: {names}."],
   "Only check for updates": [
     "Apenas procurar atualizações",
     "Solo buscar actualizaciones",

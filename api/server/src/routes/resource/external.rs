@@ -120,6 +120,14 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
     }
 }
 
+/// Why a port cannot be forwarded to a second VM.
+fn taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> String {
+    let v1::PortForward { port, vm, .. } = forward_shown(state, forward);
+    let vm = vm.map(|vm| vm.name).unwrap_or_default();
+    let address = floating.address.map(|address| address.to_string()).unwrap_or_default();
+    format!("{port} already leads to VM {vm}; remove that forward first: scpctl floating-ip forward {address} --remove {port}")
+}
+
 /// The forwards of a floating IP after a change.
 fn forwards(
     before: &FloatingIp,
@@ -137,6 +145,10 @@ fn forwards(
     for new in &body.forward {
         let (protocol, number) = invalid.take("forward", one_port(&new.port))?;
         let port = invalid.take("forward", port_of(look, &new.vm))?;
+        let former = forwards.iter().find(|it| (it.protocol, it.number) == (protocol, number)).copied();
+        if let Some(former) = former.filter(|former| former.port != port) {
+            invalid.add("forward", taken(look.state, before, &former));
+        }
         forwards.retain(|it| (it.protocol, it.number) != (protocol, number));
         forwards.insert(PortForward { protocol, number, port, to_number: new.to.unwrap_or(number) });
     }

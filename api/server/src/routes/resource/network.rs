@@ -2,13 +2,15 @@
 
 use scp_model::{
     Kind, ResourceId, ResourceKey,
-    network::spec::{Network, Port, Router, Subnet},
+    network::spec::{FloatingIp, Network, Port, Router, Subnet},
     resource::{Of, Resource, Spec},
+    site::{Front, LoadBalancer},
 };
 use scp_state::State;
 
 use super::{Look, Made, Served, network_settings as settings, reference};
 use crate::{
+    Code,
     authorize::{Action, Scope},
     call::Call,
     invalid::Invalid,
@@ -155,6 +157,37 @@ impl Served for Router {
         router.has_way_out = body.way_out.unwrap_or(router.has_way_out);
         Some(Spec::Router(router))
     }
+
+    /// Refuses to disconnect a network that would stay open to the outside, because floating IPs and load balancers need no router.
+    fn is_safe_change(&self, state: &State, _: &Resource, after: &Self, body: &Self::Change) -> Result<(), Problem> {
+        let mut leaving = self.networks.difference(&after.networks).filter(|_| !body.disconnect.is_empty());
+        leaving.try_for_each(|network| is_closed(state, *network))
+    }
+}
+
+/// Checks that no floating IP or public load balancer leads into a network.
+fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
+    let refusal = |entrance: &Resource, command: &str| {
+        let (network, name) = (reference(state, Kind::Network, network).name, &entrance.name);
+        Problem::new(Code::InUse, format!("network {network} would stay open to the outside through {name}"))
+            .remedy(format!("Close that entrance first: {command} {name}"))
+    };
+
+    let is_inside = |port: ResourceId| state.spec_of::<Port>(port).is_some_and(|port| port.network == network);
+    for (resource, floating) in state.each::<FloatingIp>() {
+        let forwarded = floating.forwards.iter().map(|forward| forward.port);
+        if floating.port.into_iter().chain(forwarded).any(is_inside) {
+            return Err(refusal(resource, "scpctl floating-ip detach"));
+        }
+    }
+    for (resource, balancer) in state.each::<LoadBalancer>() {
+        let members = state.balanced_vms(resource, balancer);
+        let mut ports = members.iter().flat_map(|vm| state.ports_of(vm.id));
+        if matches!(balancer.front, Front::Http(_) | Front::Tcp(_)) && ports.any(|(_, port)| port.network == network) {
+            return Err(refusal(resource, "scpctl lb show"));
+        }
+    }
+    Ok(())
 }
 
 impl Made for Router {

@@ -90,6 +90,17 @@ pub enum VmAction {
     SetShutdownTimeout(Option<u32>),
     /// Replaces the UEFI variables and TPM state of a guest that is off. If either is given without contents, it is reset.
     RestoreFirmware(Box<FirmwareStores>),
+    /// Creates a security group that belongs to the VM, and adds it to the VM's ports.
+    AddOwnGroup(Box<OwnGroup>),
+}
+
+/// A security group that is renamed and deleted with its VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnGroup {
+    pub group: crate::network::spec::SecurityGroup,
+    pub ports: std::collections::BTreeSet<ResourceId>,
+    /// The group that the ports leave for it.
+    pub replaces: Option<ResourceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

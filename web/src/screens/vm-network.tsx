@@ -87,38 +87,23 @@ const cardActions = (card: Card) => [
 
 const hasGroups = (card: Card) => card.security_groups.length > 0;
 
-/** Outgoing traffic stays as it is: a new group allows all of it, as a card without groups does. Other groups may forbid it. */
-async function addOwnGroup(vm: Vm, cards: Card[], name: string, rules: Api["SecurityRule"][]) {
-  const group = await send<Group>("POST", "/v1/security-groups", {
-    name,
-    project: vm.project.id,
-    rules,
-  } satisfies Api["SecurityGroupCreate"]);
-  try {
-    const outgoing = group.all_rules?.filter((it) => it.egress && cards.some(hasGroups));
-    await changeGroup(group, { remove_rules: outgoing?.map(({ allow, egress, ipv6 }) => ({ allow, egress, ipv6 })) });
-    for (const card of cards) await setGroups(card, [...groupIds(card), group.id]);
-  } catch (error) {
-    await send("DELETE", `/v1/security-groups/${group.id}`).catch(() => undefined);
-    throw error;
-  }
-}
+const addOwnGroup = (vm: Vm, allow: Api["SecurityRule"][]) =>
+  send("POST", `/v1/vms/${vm.id}/actions`, { action: "add_own_group", allow } satisfies Api["VmAction"]);
 
-const addRule = (vm: Vm, cards: Card[], own: Group | undefined, name = nameFor(vm)) =>
+const addRule = (vm: Vm, own: Group | undefined) =>
   action(t("Add a rule"), () => ({
     title: `${t("Add a rule")}: ${vm.name}`,
     intro: t("The rule applies only to this VM."),
     fields: ruleFields(),
     command: (it) => !!own && on("security-group allow", own, trafficOf(it), option("--from", it.from)),
-    run: (it) => (own ? changeGroup(own, { add: rulesOf(it) }) : addOwnGroup(vm, cards, name, rulesOf(it))),
+    run: (it) => (own ? changeGroup(own, { add: rulesOf(it) }) : addOwnGroup(vm, rulesOf(it))),
   }));
 
 function Firewall({ vm, cards }: { vm: Vm; cards: Card[] }) {
   const { data, error } = useItems<Group>(url("/v1/security-groups", { project: vm.project.id }));
   const uses = (group: Group) => cards.filter((it) => groupIds(it).includes(group.id)).length;
   const groups = data?.filter(uses);
-  const isOwn = (it: Group) =>
-    it.name !== "default" && it.name.startsWith(vm.name.slice(0, 50)) && it.ports === uses(it);
+  const isOwn = (group: Group) => group.vm?.id === vm.id;
   const targets = cards.some(hasGroups) ? cards.filter(hasGroups) : cards;
   const own = groups?.find((it) => isOwn(it) && uses(it) === targets.length);
   const rows = groups?.flatMap((group) => [
@@ -129,7 +114,7 @@ function Firewall({ vm, cards }: { vm: Vm; cards: Card[] }) {
     <ListPanel
       title={t("Firewall")}
       about={t("Firewall rules. Incoming traffic that no rule allows is refused.")}
-      actions={[may.change(vm) && groups && addRule(vm, targets, own)]}
+      actions={[may.change(vm) && groups && addRule(vm, own)]}
       from={{ data: rows, error }}
       columns={[...ruleColumns(), [t("Security group"), (it) => <Link to="security-groups" item={it.group} />]]}
       rowActions={may.change(vm) && ((it) => [it.remove])}

@@ -114,6 +114,9 @@ pub struct SecurityGroup {
     /// Whether the group's members may connect to each other.
     pub admits_members: bool,
     pub ports: u64,
+    /// The VM that the group belongs to: it was created for that VM, and no other uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vm: Option<Reference>,
     /// The rules of both directions, one for each address family. A new group has two that allow all egress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub all_rules: Vec<GroupRule>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Reference;
+use super::{Reference, SecurityRule};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -24,6 +24,8 @@ pub enum VmActionKind {
     PowerOff,
     /// Give its guest `shutdown_timeout_s` to shut down.
     SetShutdownTimeout,
+    /// Give it a security group of its own, with the rules in `allow`. Its outgoing traffic stays as it is.
+    AddOwnGroup,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -39,11 +41,14 @@ pub struct VmAction {
     /// The timeout for `set_shutdown_timeout`. When absent, that action returns to the city's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_timeout_s: Option<u32>,
+    /// The incoming traffic that is allowed, only for `add_own_group`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<SecurityRule>,
 }
 
 impl From<VmActionKind> for VmAction {
     fn from(action: VmActionKind) -> Self {
-        Self { action, image: None, flavor: None, shutdown_timeout_s: None }
+        Self { action, image: None, flavor: None, shutdown_timeout_s: None, allow: Vec::new() }
     }
 }
 

@@ -5,13 +5,15 @@ use scp_model::{
     Command, Resources, Subject, VmId,
     command::{ControlVm, VmSize},
     flavor::Flavor,
+    network::spec::SecurityGroup,
     vm::Vm,
-    vm_control::VmAction,
+    vm_control::{OwnGroup, VmAction},
 };
 use scp_state::State;
 use sha_crypt::{Sha512Params, sha512_crypt_b64};
 use sha2::{Digest as _, Sha256};
 
+use super::resource::{self, Look};
 use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
@@ -37,6 +39,9 @@ pub(crate) async fn control_vm(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+    if body.action == VmActionKind::AddOwnGroup {
+        call.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
+    }
     let command = command(id, action(&call.state, vm, &body)?);
     call.commit(command).await?;
     call.one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
@@ -63,7 +68,9 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         "shutdown_timeout_s",
         "is only for set_shutdown_timeout",
     );
+    invalid.check(body.allow.is_empty() || body.action == VmActionKind::AddOwnGroup, "allow", "is only for add_own_group");
     let action = match body.action {
+        VmActionKind::AddOwnGroup => own_group(state, vm, &body.allow, &mut invalid),
         VmActionKind::PowerOff => Some(VmAction::PowerOff),
         VmActionKind::SetShutdownTimeout => Some(VmAction::SetShutdownTimeout(body.shutdown_timeout_s)),
         VmActionKind::Pause => Some(VmAction::Pause),
@@ -86,6 +93,22 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
     };
     invalid.finish()?;
     Ok(valid(action))
+}
+
+/// A group that adds incoming traffic, and leaves outgoing traffic as it is: a port without groups may send anything, and a port
+/// with groups what those allow.
+fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut Invalid) -> Option<VmAction> {
+    let look = Look { state, project: Some(vm.spec.project) };
+    let rules = resource::rules(&look, "allow", allow, invalid)?;
+
+    let secured = || state.ports_of(vm.id).filter(|(_, port)| !port.options.has_no_port_security);
+    let restricts_egress = secured().any(|(_, port)| !port.groups.is_empty());
+    let ports = secured().filter(|(_, port)| port.groups.is_empty() != restricts_egress);
+    Some(VmAction::AddOwnGroup(Box::new(OwnGroup {
+        group: SecurityGroup { rules, restricts_egress, ..SecurityGroup::default() },
+        ports: ports.map(|(port, _)| port.id).collect(),
+        replaces: None,
+    })))
 }
 
 fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {

@@ -16,8 +16,10 @@ use scp_model::{
     VmId,
     command::DeleteImage,
     image::Image,
+    network::spec::SecurityGroup,
     operation::{SnapshotVm, Work, Workflow},
     vm::Vm,
+    vm_control::{OwnGroup, VmAction},
     volume::{Flattening, Volume},
 };
 use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
@@ -25,7 +27,7 @@ use scp_state::apply::root_volume_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{image::action_for, resource, vm};
+use super::{image::action_for, resource, vm, vm_control};
 use crate::{
     Code,
     admission::may_snapshot,
@@ -283,6 +285,9 @@ async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Probl
         }
         create(call, &import).await?;
     }
+    if let Some(source) = import.source.filter(|_| call.state.level >= Level::FIFTH) {
+        copy_own_groups(call, source.snapshot.vm, import.id).await?;
+    }
     release_images(call, import.id).await
 }
 
@@ -307,6 +312,22 @@ async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
     (command.spec.image, command.spec.has_blank_disk) = (ImageId::default(), true);
     *call = call.clone().publishing();
     call.commit(Command::CreateVm(Box::new(command))).await
+}
+
+/// Gives a clone copies of its source's own security groups in their place, so that a rule for one VM does not open the other.
+async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(), Problem> {
+    let state = call.state.clone();
+    for (original, group) in state.each::<SecurityGroup>().filter(|(group, _)| group.made_for == Some(source)) {
+        let users = state.ports_of(clone).filter(|(_, port)| port.groups.contains(&original.id));
+        let ports = users.map(|(port, _)| port.id).collect();
+        let copy = OwnGroup { group: group.clone(), ports, replaces: Some(original.id) };
+        if !copy.ports.is_empty() {
+            let mut step = call.step();
+            step.commit(vm_control::command(clone, VmAction::AddOwnGroup(Box::new(copy)))).await?;
+            call.state = step.state;
+        }
+    }
+    Ok(())
 }
 
 /// Makes the VM's encrypted volumes independent of the unencrypted images that were uploaded for the import, and deletes those

@@ -87,6 +87,7 @@ pub(super) fn verb(action: &VmAction) -> &'static str {
         VmAction::Resize(_) => "resize",
         VmAction::ConfirmResize => "confirm resize of",
         VmAction::RevertResize => "revert resize of",
+        VmAction::AddOwnGroup(_) => "add security group to",
         VmAction::AddPort(_) => "add port to",
         VmAction::RemovePort(_) => "remove port of",
     }

@@ -314,8 +314,12 @@ impl Change<'_> {
         }
     }
 
-    /// Whether the resource is a floating IP that was detached from the VM, or also leads to other VMs.
+    /// Whether the resource is a security group that others use too, or a floating IP that was detached from the VM, or also
+    /// leads to other VMs.
     pub(super) fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
+        if key.kind == Kind::SecurityGroup && self.state.level >= Level::FIFTH {
+            return self.state.resources.get(&key).is_some_and(|group| self.state.owner_of_group(group).is_none());
+        }
         let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
         let Some(floating) = floating else { return false };
         let ports = floating.port.into_iter().chain(floating.forwards.iter().map(|forward| forward.port));

@@ -41,7 +41,7 @@ impl Effect for ControlVm {
         // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its
         // lock.
         let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
-        if !is_recovery && !matches!(self.action, VmAction::Lock | VmAction::Unlock) {
+        if !is_recovery && !matches!(self.action, VmAction::Lock | VmAction::Unlock | VmAction::AddOwnGroup(_)) {
             change.state.is_unlocked(vm.id)?;
         }
         change.whole(|change| match &self.action {
@@ -78,6 +78,7 @@ impl Effect for ControlVm {
             VmAction::Resize(size) => change.begin_resize(&vm, size),
             VmAction::ConfirmResize => change.confirm_resize(&vm),
             VmAction::RevertResize => change.revert_resize(&vm),
+            VmAction::AddOwnGroup(own) => change.add_own_group(&vm, own),
             VmAction::AddPort(port) => change.add_port(vm.id, port),
             VmAction::RemovePort(port) => change.remove_port(vm.id, *port),
         })

@@ -4,16 +4,18 @@ use scp_model::{
     Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     network::{
         node::Mac,
-        spec::{NewPort, Port},
+        spec::{NewPort, Port, SecurityGroup},
     },
     resource::{Of, Resource, Spec},
+    vm::Vm,
+    vm_control::OwnGroup,
     volume::{AttachedVolume, Volume},
 };
 
 use super::{Change, Verdict, check::invalid, connect::derived_id};
 use crate::{
     State,
-    resources::{self, Draft},
+    resources::{self, Draft, rules::rule_id},
 };
 
 /// The settings of a port that its VM determines.
@@ -25,6 +27,15 @@ pub(super) struct PortDefaults {
 }
 
 impl State {
+    /// The VM that a security group was created for, unless another VM or an application uses the group too.
+    pub fn owner_of_group(&self, group: &Resource) -> Option<VmId> {
+        let is_foreign = |user: &Resource| match &user.spec {
+            Spec::Port(port) => port.vm.is_some() && port.vm != group.made_for,
+            other => other.kind() == Kind::App,
+        };
+        group.made_for.filter(|_| !self.users_of(group.key()).any(is_foreign))
+    }
+
     fn resource_of_project(&self, key: ResourceKey, project: ProjectId) -> Result<Resource, Rejection> {
         let resource = self.known_resource(key)?;
         let own = (resource.project == Some(project)).then(|| (*resource).clone());
@@ -63,6 +74,26 @@ impl Change<'_> {
     pub(super) fn add_port(&mut self, vm: VmId, new: &NewPort) -> Verdict {
         let id = derived_id(vm.0, &format!("port added at {}", self.index));
         self.plug_port(vm, new, PortDefaults { id, mac: None, group: None })
+    }
+
+    pub(super) fn add_own_group(&mut self, vm: &Vm, own: &OwnGroup) -> Verdict {
+        let id = derived_id(vm.id.0, &format!("group added at {}", self.index));
+        // The rules may be a copy of another group's, and no two groups share the id of a rule.
+        let rules_by_id = own.group.rules_by_id.values().map(|rule| (rule_id(id, rule), rule.clone())).collect();
+        let group = SecurityGroup { rules_by_id, ..own.group.clone() };
+        self.make(id, vm.spec.project, &vm.spec.name, Spec::SecurityGroup(group), Some(vm.id))?;
+
+        for port in &own.ports {
+            let key = ResourceKey { kind: Kind::Port, id: *port };
+            let found = self.state.ports_of(vm.id).find(|(resource, _)| resource.key() == key);
+            let (resource, port) = found.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
+            let mut port = port.clone();
+            port.groups.retain(|group| Some(*group) != own.replaces);
+            port.groups.insert(id);
+            let spec = self.state.completed(resource, Spec::Port(port))?;
+            self.respec(key, spec);
+        }
+        Ok(())
     }
 
     pub(super) fn attach_port(&mut self, vm: VmId, id: ResourceId, group: Option<ResourceId>) -> Verdict {

@@ -45,7 +45,7 @@ pub use self::{
     network_settings::mac_text,
 };
 pub(super) use self::{
-    port::vm_network,
+    port::{rules, vm_network},
     steps::{change_as_step, create_as_step},
     volume::vm_disk,
 };

@@ -122,6 +122,7 @@ impl Served for SecurityGroup {
             rules: rules_shown(state, &ingress(self)),
             all_rules: all.iter().map(|(id, rule)| group_rules::rule_view(state, *id, rule)).collect(),
             admits_members: self.admits_members,
+            vm: state.owner_of_group(resource).map(|vm| vm_reference(state, vm)),
             ports: users.filter(|user| user.spec.kind() == Kind::Port).count() as u64,
         }
     }

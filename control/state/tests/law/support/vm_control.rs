@@ -37,6 +37,12 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
         }),
         "confirm" => VmAction::ConfirmResize,
         "revert" => VmAction::RevertResize,
+        "add-group" => {
+            let vm = VmId::from_u128(world.number("vm", line.subject(0)));
+            let ports = world.state.ports_of(vm).map(|(port, _)| port.id).collect();
+            let own = scp_model::vm_control::OwnGroup { group: Default::default(), ports, replaces: None };
+            VmAction::AddOwnGroup(Box::new(own))
+        }
         "add-port" => VmAction::AddPort(port(world, line)),
         "remove-port" => VmAction::RemovePort(id(world, Kind::Port, line.subject(2))),
         other => panic!("{other} is no action"),

@@ -35,7 +35,12 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
     }
     let client = app.client().await?;
     let change = v1::VmChange { flavor: Some(flavor.clone()), ..v1::VmChange::default() };
-    let mut vm = client.change_vm(name, app.within(name).as_deref(), &change).await?;
+    let before = client.get_vm(name, app.within(name).as_deref()).await?;
+    let mut vm = client.change_vm(&before.id, None, &change).await?;
+    if vm.resources.disk_mib > before.resources.disk_mib {
+        let disk = crate::output::mib(vm.resources.disk_mib);
+        app.out.talk(format!("The disk of {name} grows to {disk}, and cannot shrink again."));
+    }
     if order.restart && vm.resources_until_start.is_some() {
         vm = restart(&vm, app, client).await?;
         if let Some(has) = &vm.resources_until_start {

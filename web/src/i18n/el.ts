@@ -19,8 +19,6 @@ export const catalog: Catalog = {
   "A policy forbids some of the data here.": "Μια πολιτική απαγορεύει εδώ ορισμένα από τα δεδομένα.",
   "A project owns workloads and data, and has its own people and quota.":
     "Ένα έργο κατέχει φόρτους εργασίας και δεδομένα, και έχει δικά του άτομα και όριο.",
-  "A running VM gets its new size at its next start.":
-    "Μια VM που εκτελείται αποκτά το νέο μέγεθος στην επόμενη εκκίνηση.",
   "A server can read all of the city's state. Check that it shows the id {id}.":
     "Ένας διακομιστής μπορεί να διαβάσει όλη την κατάσταση της πόλης. Ελέγξτε ότι εμφανίζει το αναγνωριστικό {id}.",
   "A server does not answer": "Ένας διακομιστής δεν αποκρίνεται",

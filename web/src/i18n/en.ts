@@ -12,7 +12,6 @@ export const messages = [
   "A new size: {size}",
   "A policy forbids some of the data here.",
   "A project owns workloads and data, and has its own people and quota.",
-  "A running VM gets its new size at its next start.",
   "A server can read all of the city's state. Check that it shows the id {id}.",
   "A server does not answer",
   "A server of your own, with a replicated disk.",

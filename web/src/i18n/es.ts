@@ -19,8 +19,6 @@ export const catalog: Catalog = {
   "A policy forbids some of the data here.": "Una política prohíbe aquí algunos de estos datos.",
   "A project owns workloads and data, and has its own people and quota.":
     "Un proyecto posee cargas de trabajo y datos, y tiene sus propias personas y su cuota.",
-  "A running VM gets its new size at its next start.":
-    "Una VM en ejecución recibe su nuevo tamaño en el próximo inicio.",
   "A server can read all of the city's state. Check that it shows the id {id}.":
     "Un servidor puede leer todo el estado de la ciudad. Compruebe que muestra el id {id}.",
   "A server does not answer": "Un servidor no responde",

@@ -19,7 +19,6 @@ export const catalog: Catalog = {
   "A policy forbids some of the data here.": "Uma política proíbe aqui alguns destes dados.",
   "A project owns workloads and data, and has its own people and quota.":
     "Um projeto detém cargas de trabalho e dados, e tem as suas pessoas e a sua quota.",
-  "A running VM gets its new size at its next start.": "Uma VM em execução recebe o novo tamanho no próximo arranque.",
   "A server can read all of the city's state. Check that it shows the id {id}.":
     "Um servidor pode ler todo o estado da cidade. Confirme que ele mostra o id {id}.",
   "A server does not answer": "Um servidor não responde",

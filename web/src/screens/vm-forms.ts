@@ -265,7 +265,7 @@ export function vmActions(vm: Vm) {
     !isOff && power(vm, "reboot", t("Restart"), interrupts),
     action(t("Resize"), () => ({
       title: `${t("Resize")}: ${vm.name}`,
-      intro: t("A running VM gets its new size at its next start."),
+      intro: t("A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again."),
       fields: { flavor: flavorField(vm.flavor) },
       command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
       run: ({ flavor }) => change(vm, { flavor }),

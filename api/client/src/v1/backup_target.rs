@@ -293,6 +293,9 @@ pub struct ServiceBackups {
     pub name: String,
     pub project: Reference,
     pub deleted: bool,
+    /// The trash still has the deleted object, with newer data than its backups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_trash: bool,
     pub last_backup: Option<RestorePoint>,
     /// Why the last attempt failed.
     pub failure: Option<String>,

@@ -75,6 +75,7 @@ fn service(
         name: object.name.to_string(),
         project: project.clone(),
         deleted: state.saved_object(subject).is_none(),
+        in_trash: state.trashed(subject).is_some(),
         last_backup: last.as_ref().map(point),
         failure: failure.map(|it| it.why.clone()),
         proven_at: proof.map(|it| it.at.into()),

@@ -23,8 +23,9 @@ export function restore(saved: Saved, point: Point) {
   // Only without a time does a deleted service return to the data that has outlived it.
   const isNewest = point.at === saved.last_backup?.at;
   const moment = (it: Record<"at" | "name", string>) =>
-    fromLocalInput(it.at) || (isNewest && !it.name ? undefined : point.at);
+    fromLocalInput(it.at) || (isNewest && !it.name && !saved.in_trash ? undefined : point.at);
   const modes = [
+    ...(saved.in_trash ? [{ value: "trash", text: t("From the trash, which has newer data") }] : []),
     { value: "copy", text: t("A copy beside the original") },
     { value: "original", text: t("The original, if it is deleted or its data is lost") },
   ];
@@ -35,7 +36,7 @@ export function restore(saved: Saved, point: Point) {
     ),
     manual: "operating/restores/a-service",
     fields: {
-      mode: selectField(t("Restore as"), modes, saved.deleted ? "original" : "copy"),
+      mode: selectField(t("Restore as"), modes, saved.in_trash ? "trash" : saved.deleted ? "original" : "copy"),
       name: { ...nameField(`${saved.name}-restored`), apiName: "as", when: (it) => it.mode === "copy" },
       at: saved.kind === "database" &&
         !!point.from && {
@@ -46,9 +47,10 @@ export function restore(saved: Saved, point: Point) {
           max: localInput(Date.parse(point.at)),
           optional: true,
           hint: t("Empty: the last moment that was saved."),
+          when: (it) => it.mode !== "trash",
         },
     },
-    command: (it) => [
+    command: (it) => it.mode === "trash" ? ["trash", "restore", named(saved)] : [
       "restore",
       saved.kind,
       named(saved),
@@ -58,6 +60,10 @@ export function restore(saved: Saved, point: Point) {
       option("--as", it.name),
     ],
     async run(it, context) {
+      if (it.mode === "trash") {
+        await send("POST", `/v1/trash/${saved.id}/restore`, {} satisfies Api["TrashRestore"]);
+        return thenOpen(`${saved.kind}s`, saved.id);
+      }
       const body: Api["BackupRestore"] = {
         ...subject(saved),
         from: point.target,

@@ -81,7 +81,10 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Result<(Req
     let work = request.work(call);
     authorize(call, &work)?;
     match purpose {
-        Purpose::Return => overwrites_nothing(call, &point, body)?,
+        Purpose::Return => {
+            overwrites_nothing(call, &point, body)?;
+            is_newest_copy(call, &point, body)?;
+        }
         Purpose::Proof if work.project.is_none() => {
             return Err(Problem::new(Code::WrongState, "a service of a deleted project cannot be tested")
                 .remedy("Restore the project instead: scpctl restore project --help"));
@@ -99,6 +102,17 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Result<(Req
         )));
     }
     Ok((request, point.repository.owner()))
+}
+
+/// Refuses to give a deleted object's name to its backup while the trash has newer data, unless the request chooses a time.
+fn is_newest_copy(call: &Call, point: &RestorePoint<'_>, body: &v1::BackupRestore) -> Result<(), Problem> {
+    let subject = point.object.subject;
+    let Some(entry) = call.state.trashed(subject).filter(|_| body.to.is_none()) else { return Ok(()) };
+    Err(Problem::new(Code::WrongState, format!("the trash has {} with newer data than its backup", entry.trash_name()))
+        .remedy(format!(
+            "For the backup, add --to with its time, or --as with a new name. For the newer data: scpctl trash restore {}",
+            subject.id()
+        )))
 }
 
 /// Refuses a restore under the original name that would have to replace data.

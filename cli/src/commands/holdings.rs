@@ -36,6 +36,9 @@ const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Where {
+    /// Only objects whose name contains this text
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
     /// As it was then: a day, or a time as in 2026-06-30T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<v1::Time>,
@@ -46,7 +49,7 @@ pub struct Where {
     #[arg(long, value_name = "FILE")]
     signed: Option<PathBuf>,
     /// Confirm that copies were erased: their numbers in the list, or the name of a former server
-    #[arg(long, value_name = "COPY", value_delimiter = ',', conflicts_with_all = ["at", "since", "signed"])]
+    #[arg(long, value_name = "COPY", value_delimiter = ',', conflicts_with_all = ["name", "at", "since", "signed"])]
     confirm_erased: Vec<String>,
 }
 
@@ -80,6 +83,7 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
     let text = |time: &Option<v1::Time>| time.map(|time| time.to_string());
     let query = v1::WhereQuery {
         project: app.global.project.clone(),
+        name: args.name.clone(),
         at: text(&args.at),
         since: text(&args.since),
         consistency: None,

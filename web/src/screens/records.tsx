@@ -127,8 +127,9 @@ function Where({ siblings }: ScreenProps) {
   const query = { project: scope.get(), at };
   const where = useGet<Api["Where"]>(url("/v1/where", query));
   const found = where.data?.holdings.filter((it) => it.name.toLowerCase().includes(search.toLowerCase())) ?? [];
-  const download = signedDownload("where", url("/v1/where/signed", query), (file) => [
+  const download = signedDownload("where", url("/v1/where/signed", { ...query, name: search }), (file) => [
     "where",
+    option("--name", search),
     option("--at", at),
     "--signed",
     file,

@@ -96,6 +96,9 @@ pub struct WhereQuery {
     /// Only holdings of this project (id, name or department/name).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// Only holdings whose name contains this text, in any case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// List the holdings as of this time (RFC 3339); now when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,

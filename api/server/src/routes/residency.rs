@@ -262,7 +262,7 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
     if let Some(project) = project {
         call.may(Action::WhereRead, Scope::Project(project.id))?;
     }
-    let (mail, not_listed) = queued_mail(call, query).await;
+    let (mail, mut not_listed) = queued_mail(call, query).await;
     let now = call.cluster().now().max(call.state.time);
     let mut invalid = Invalid::default();
     let time = |text: &Option<String>| text.as_deref().map(str::parse::<v1::Time>).transpose();
@@ -283,7 +283,11 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
                 && call.allowed(Action::WhereRead, Scope::Project(owner))
         }
     };
-    let holdings = view::holdings(&call.state, &period, &mail, shows);
+    let mut holdings = view::holdings(&call.state, &period, &mail, shows);
+    if let Some(part) = query.name.as_deref().map(str::to_lowercase) {
+        holdings.retain(|holding| holding.name.to_lowercase().contains(&part));
+        not_listed.push(format!("objects whose name does not contain {}", crate::problem::shown(&part)));
+    }
     if holdings.len() > WHERE_ENTRIES_MAX {
         return Err(Problem::new(Code::TooLarge, format!("these are {} entries", holdings.len()))
             .remedy("Ask for one project at a time: scpctl where --project PROJECT"));

@@ -38,6 +38,7 @@ pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
     }
     if run.record().is_none_or(|it| it.created.is_empty()) {
         if let CopySource::Volume(volume) = work.source {
+            run.is_first_attempt()?;
             readable_volume(&run.call, &volume.to_string(), None)?;
             copy_keeps_policy(&run.call, volume, work.project).await?;
             run.call.look(Access::Content, subject(volume)).await?;

@@ -103,6 +103,15 @@ impl Run {
         self.call.state.operations.get(self.fence?.operation).map(|it| &**it)
     }
 
+    /// Refuses to take a snapshot after a takeover. Its user may already have made the change that it was to precede.
+    pub(super) fn is_first_attempt(&self) -> Result<(), Problem> {
+        if self.record().is_none_or(|operation| operation.attempts <= 1) {
+            return Ok(());
+        }
+        Err(Problem::new(crate::Code::Failed, "the snapshot was interrupted, and the disks may have changed since it was requested")
+            .remedy("Take a new snapshot."))
+    }
+
     /// Returns a `Call` whose commands count as steps of this operation. The same holds for its [sub-requests](Call::step).
     pub fn step(&self) -> Call {
         let mut step = self.call.step();

@@ -48,6 +48,7 @@ pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
         Some(backup) if can_fill(run) => return Box::pin(restore(run, work, backup)).await,
         Some(backup) => read_set(run, work, backup).await?,
         None => {
+            run.is_first_attempt()?;
             let (sources, images) = admit(run, work).await?;
             let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
             let taken =

@@ -194,7 +194,10 @@ impl Baseline {
             || (kind, trouble, step) == ("image_pull", Trouble::Repeat, 1);
         let is_cancelled = trouble == Trouble::Cancel && !run.record().is_published;
         run.disturb(held, trouble).await;
-        let Operation { phase, is_published, .. } = run.finish().await;
+        // A snapshot fails after a takeover, unless its data is complete. The takeover undoes the images of a VM's snapshot.
+        let has_data = kind.ends_with("volume_snapshot") && !run.record().created.is_empty();
+        let Operation { phase, is_published, attempts, .. } = run.finish().await;
+        let fails = fails || kind.ends_with("_snapshot") && attempts > 1 && !has_data;
         assert_eq!(matches!(phase, OperationPhase::Failed(_)), fails, "{phase:?}");
         assert_eq!(phase == OperationPhase::Cancelled, is_cancelled, "{phase:?}");
         assert!(!is_published || !self.request.is_copy(), "a copy can be undone until it ends");

@@ -173,7 +173,7 @@ impl Call {
             }
             return problem.remedy(format!(
                 "The volume was created from it or reverted to it, and still reads from it. To free the image, stop the \
-                 volume's VM, then: scpctl image create {name}-base --from-volume {name} && scpctl volume revert {name} {name}-base"
+                 volume's VM, then: scpctl image create {name}-base --from-volume {name} && scpctl volume revert {name} {name}-base --purge"
             ));
         }
         if let Some(vm) = seen.iter().find(|vm| vm.spec.base_image() != Some(image)) {

@@ -102,3 +102,29 @@ async fn the_disks_of_a_vm_snapshot_are_deleted_only_together() {
     city.delete("member", "/v1/vms/web/snapshots/monday").await.ok();
     assert_eq!(city.get("member", "/v1/vms/web/snapshots").await.ok()["items"], json!([]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
+    let city = FakeCity::risen().await;
+    city.image("blank").await;
+    let id: scp_model::ResourceId = volume(&city).await.parse().expect("an id");
+    city.cluster.allow_snapshots();
+    let mut state = city.cluster.snapshot();
+    state.storage.volumes.get_mut(&id).expect("it was created").contents = scp_model::volume::Contents::MayDiffer;
+    city.cluster.reset(state);
+
+    let revert = || city.by("member", Method::PATCH, "/v1/volumes/data").json(json!({ "image": "blank" })).send();
+    city.put("member", "/v1/volumes/data/protection", json!({ "protected": true })).await.ok();
+    revert().await.problem("wrong_state");
+    city.put("member", "/v1/volumes/data/protection", json!({ "protected": false })).await.ok();
+    city.put("admin", "/v1/projects/default/quota", json!({ "images": 1 })).await.ok();
+    assert!(revert().await.problem("wrong_state")["remedy"].to_string().contains("--purge"));
+    city.put("admin", "/v1/projects/default/quota", json!({ "images": 2 })).await.ok();
+
+    let reverted = revert().await.ok();
+    let kept = format!("/v1/images/{}", reverted["former_contents"]["id"].as_str().expect("an id"));
+    assert!(city.get("member", &kept).await.ok()["expires_at"].is_string());
+    city.delete("member", "/v1/volumes/data?purge=true").await.ok();
+    city.get("member", &kept).await.problem("not_found");
+    assert!(city.cluster.snapshot().storage.volumes.is_empty());
+}

@@ -469,6 +469,7 @@ pub(super) fn show(it: &v1::Image) -> String {
     fields(
         about
             .into_iter()
+            .chain(it.expires_at.map(|at| ("expires", at.to_string())))
             .chain(copied_from)
             .chain(super::image_settings::rows(it))
             .chain(label::row(&it.labels))

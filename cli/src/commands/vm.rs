@@ -94,7 +94,7 @@ pub enum Command {
     Snapshots(Name),
     /// Delete a snapshot of a VM, with the images of all its disks
     DeleteSnapshot(vm_snapshot::Snapshot),
-    /// Put all disks of a stopped VM back to a snapshot; what was written since is lost
+    /// Put all disks of a stopped VM back to a snapshot; their present contents become a snapshot that expires
     Revert(vm_snapshot::Revert),
     /// Set labels of a VM, or remove them: team=water owner=
     Label(label::Set),

@@ -3,6 +3,7 @@
 use scp_client::v1::{self, VmActionKind};
 
 use super::vm::{Name, show};
+use super::vm_snapshot;
 use crate::{app::App, error::Result, terminal, wait};
 
 #[derive(Debug, clap::Subcommand)]
@@ -30,6 +31,9 @@ pub enum Command {
         /// Image to start from (name or id) [default: the VM's]
         #[arg(long, short)]
         image: Option<String>,
+        /// Give up the present contents, instead of keeping them like an entry of the trash
+        #[arg(long)]
+        purge: bool,
         /// Do not ask at a terminal
         #[arg(long, short)]
         yes: bool,
@@ -67,14 +71,14 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::RevertResize(name) => {
             (name, VmActionKind::RevertResize.into(), "returns to its previous size.")
         }
-        Command::Rebuild { name, image, yes } => {
+        Command::Rebuild { name: Name { name }, image, purge, yes } => {
             if terminal::is_there() {
-                terminal::confirm(
-                    &format!("Rebuild VM {}, and lose all data on its disk?", name.name),
-                    *yes,
-                )?;
+                let finality = vm_snapshot::finality(*purge);
+                terminal::confirm(&format!("Rebuild VM {name}, and replace all data on its disk?{finality}"), *yes)?;
             }
-            (name, v1::VmAction { image: image.clone(), ..VmActionKind::Rebuild.into() }, "is being rebuilt.")
+            let action = v1::VmAction { image: image.clone(), purge: *purge, ..VmActionKind::Rebuild.into() };
+            act(name, &action, "is being rebuilt.", app).await?;
+            return if *purge { Ok(()) } else { vm_snapshot::name_former_contents(name, app).await };
         }
     };
     act(name, &action, outcome, app).await

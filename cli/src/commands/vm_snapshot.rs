@@ -1,6 +1,6 @@
 //! `scpctl vm snapshot`, `vm snapshots` and `vm revert`: all disks of a VM at one instant.
 
-use scp_client::v1::{Resource, SnapshotConsistency, VmSnapshot, VmSnapshotCreate, Volume};
+use scp_client::v1::{Resource, SnapshotConsistency, VmRevert, VmSnapshot, VmSnapshotCreate, Volume};
 
 use crate::{
     app::App,
@@ -22,6 +22,9 @@ pub struct Snapshot {
 pub struct Revert {
     #[command(flatten)]
     snapshot: Snapshot,
+    /// Give up the present contents, instead of keeping them like an entry of the trash
+    #[arg(long)]
+    purge: bool,
     /// Do not ask at a terminal
     #[arg(long, short)]
     yes: bool,
@@ -102,11 +105,12 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     let Snapshot { vm, name } = &revert.snapshot;
     if terminal::is_there() {
         terminal::confirm(
-            &format!("Revert VM {vm} to {name}, and lose what was written since?"),
+            &format!("Revert VM {vm} to {name}?{}", finality(revert.purge)),
             revert.yes,
         )?;
     }
-    let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
+    let request = VmRevert { snapshot: name.clone(), purge: revert.purge };
+    let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), &request).await?;
     for disk in &snapshot.disks {
         // Ignore a volume that was deleted since the snapshot. It is replaced with a new volume, so there is
         // no revert to wait for.
@@ -117,7 +121,25 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
         }
     }
     app.out.talk(format!("VM {vm} is reverted to {name}. Start it: scpctl vm start {vm}"));
+    if !revert.purge {
+        name_former_contents(vm, app).await?;
+    }
     app.out.data(&snapshot, show)
+}
+
+/// The end of the question before a revert or a rebuild.
+pub fn finality(purges: bool) -> &'static str {
+    if purges { " This cannot be undone." } else { "" }
+}
+
+/// Names the snapshot that holds what the VM's last revert or rebuild has replaced.
+pub async fn name_former_contents(vm: &str, app: &App) -> Result<()> {
+    let snapshots = app.client().await?.list_vm_snapshots(vm, app.within(vm).as_deref()).await?.items;
+    if let Some((snapshot, until)) = snapshots.iter().rev().find_map(|snapshot| Some((snapshot, snapshot.expires_at?))) {
+        let VmSnapshot { name, taken_at, .. } = snapshot;
+        app.out.talk(format!("Its contents of {taken_at} are kept until {until}: scpctl vm revert {vm} {name}"));
+    }
+    Ok(())
 }
 
 /// Waits until a volume's revert is complete.

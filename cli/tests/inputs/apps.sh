@@ -135,13 +135,6 @@ GUEST
     scpctl vm create "$1" --image guest --flavor a --user-data web.sh
 }
 
-# share_guest NAME SHARE: a VM that holds a connection to the share, as an NFS client does. The test guest has no such client.
-share_guest() {
-    local address && address=$(scpctl share show "$2" --output json | jq -r .share.address)
-    printf '#!/bin/sh\nwhile :; do sleep 600 | nc %s 2049; sleep 1; done &\n' "$address" >mount.sh
-    scpctl vm create "$1" --image guest --flavor a --user-data mount.sh
-}
-
 # as_user NAME WORDS…: scpctl with that user's token.
 as_user() { with_token "$1" scpctl "${@:2}"; }
 

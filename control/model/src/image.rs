@@ -181,6 +181,10 @@ pub struct ImageSettings {
     pub min_memory_mib: u64,
     /// Other projects that may use the image.
     pub members: BTreeMap<ProjectId, Membership>,
+    /// Set if the image holds what a revert or a rebuild has replaced. Like an entry of the [trash](crate::trash), it is deleted at
+    /// this time, or when its volume is purged.
+    #[serde(default, with = "Since::<5>")]
+    pub expires_at: Option<Timestamp>,
 }
 
 /// Whether a project has accepted an image that is shared with it. This decides only whether the image
@@ -193,6 +197,11 @@ pub enum Membership {
 }
 
 impl Image {
+    /// When the image is deleted by itself. A protected image stays.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.settings.expires_at.filter(|_| !self.settings.is_protected && !self.is_deleted)
+    }
+
     pub fn is_in_replicas(&self) -> bool {
         self.pending == Some(Pending::InReplicas)
     }

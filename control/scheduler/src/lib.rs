@@ -131,6 +131,8 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands.extend(residency::residency(state, room));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(trash::trash(&round, commands.iter().chain(&deferred)).into_iter().take(room));
+    let room = COMMANDS_MAX - commands.len();
+    commands.extend(trash::expired_images(&round).take(room));
     commands
 }
 

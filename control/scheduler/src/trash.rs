@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Command, DiskId, NodeId, Resources, Timestamp, Unit,
-    command::{PurgeFromTrash, SetDormant},
+    command::{PurgeFromTrash, RetireImage, SetDormant},
     node::Node,
     resource::Resource,
     trash::PurgeReason,
@@ -42,6 +42,13 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
         return Vec::new();
     }
     free_memory(round).or_else(|| purge_for_rebuild(round)).into_iter().collect()
+}
+
+/// Plans the deletion of the images whose time is over. Disks that were created from one keep its data.
+pub(crate) fn expired_images<'a>(round: &Round<'a>) -> impl Iterator<Item = Command> + use<'a> {
+    let now = round.view.now;
+    let expired = round.state.compute.images.values().filter(move |image| image.expires_at().is_some_and(|at| at <= now));
+    expired.map(|image| Command::RetireImage(RetireImage { id: image.id }))
 }
 
 /// Purges the oldest entry of each disk that is nearly full. A disk of `None` is the node's system disk. Call

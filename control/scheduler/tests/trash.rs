@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Command, DiskId, Epoch, Kind, Rejection, Report, ResourceId, ResourceKey, Subject,
-    command::{AddDisk, ChangeResource, DrainNode, MoveToTrash, RemoveDisk},
+    command::{AddDisk, ChangeImage, ChangeResource, DrainNode, ImageChange, MoveToTrash, RemoveDisk},
     database::{Backup, Database, DatabaseStatus, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
@@ -273,4 +273,20 @@ fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
     upload(&mut town, "second");
     assert_eq!(left(&mut town, 23), format!("{lasting} first second"));
     assert_eq!(left(&mut town, 1), lasting);
+}
+
+#[test]
+fn an_image_that_expires_is_deleted_then_unless_it_is_protected() {
+    let mut town = Town::of(&["n1"], 5);
+    for (name, is_protected) in [("former", false), ("wanted", true)] {
+        town.image(name, "n1");
+        let changes = vec![ImageChange::ExpiresAt(town.now.plus_ms(60_000)), ImageChange::Protected(is_protected)];
+        town.lead(Command::ChangeImage(ChangeImage { id: town.image_id(name), changes })).expect("it exists");
+    }
+    for (pause_ms, left) in [(59_000, [true, true]), (1_000, [false, true])] {
+        town.pass_ms(pause_ms);
+        town.schedule(town.leader());
+        let exists = |name: &str| town.state.compute.images.values().any(|image| image.name.as_str() == name);
+        assert_eq!(["former", "wanted"].map(exists), left);
+    }
 }

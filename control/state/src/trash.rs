@@ -2,7 +2,7 @@
 
 use scp_model::{
     DiskId, Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit,
-    VmId, database::Database, holding::Holding, node::Node, resource::Resource, trash::RETENTION_S,
+    VmId, database::Database, holding::Holding, image::Image, node::Node, resource::Resource, trash::RETENTION_S,
     vm::VmSpec, volume::Volume,
 };
 
@@ -98,6 +98,13 @@ impl State {
         let entries = self.derived.resources.trash_of.range((project, Timestamp(0), least)..);
         let own = entries.take_while(move |(of, ..)| *of == project);
         own.filter_map(|(.., key)| self.resources.get(key).map(|it| &**it))
+    }
+
+    /// The images that hold what reverts and rebuilds have replaced on a volume, the oldest first.
+    pub fn former_contents(&self, volume: ResourceId) -> impl Iterator<Item = &Image> {
+        let snapshots = self.storage.volumes.get(&volume).into_iter().flat_map(|status| &status.snapshots);
+        let images = snapshots.filter_map(|snapshot| self.compute.images.get(&snapshot.image()?));
+        images.filter(|image| image.expires_at().is_some())
     }
 
     pub(crate) fn is_needed_by_snapshot(&self, key: ResourceKey) -> bool {

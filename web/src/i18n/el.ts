@@ -316,7 +316,6 @@ export const catalog: Catalog = {
   "Every server has this console.": "Κάθε διακομιστής έχει αυτή την κονσόλα.",
   "Everything moves to other servers. VMs that restart for this: {count}.":
     "Όλα μεταφέρονται σε άλλους διακομιστές. VM που θα επανεκκινήσουν: {count}.",
-  "Everything written to its disks since {time} is lost.": "Χάνεται ό,τι γράφτηκε στους δίσκους της από {time}.",
   "Existing port": "Υπάρχουσα θύρα",
   "Existing VMs keep their size.": "Οι υπάρχουσες VM κρατούν το μέγεθός τους.",
   "Existing VMs still accept the key.": "Οι υπάρχουσες VM εξακολουθούν να δέχονται το κλειδί.",

@@ -271,7 +271,6 @@ export const messages = [
   "Every replica and backup, with its server and country.",
   "Every server has this console.",
   "Everything moves to other servers. VMs that restart for this: {count}.",
-  "Everything written to its disks since {time} is lost.",
   "Existing port",
   "Existing VMs keep their size.",
   "Existing VMs still accept the key.",

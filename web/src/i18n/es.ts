@@ -314,7 +314,6 @@ export const catalog: Catalog = {
   "Every server has this console.": "Todos los servidores tienen esta consola.",
   "Everything moves to other servers. VMs that restart for this: {count}.":
     "Todo pasa a otros servidores. VM que se reinician por ello: {count}.",
-  "Everything written to its disks since {time} is lost.": "Se pierde todo lo escrito en sus discos desde {time}.",
   "Existing port": "Puerto existente",
   "Existing VMs keep their size.": "Las VM existentes conservan su tamaño.",
   "Existing VMs still accept the key.": "Las VM existentes siguen aceptando la clave.",

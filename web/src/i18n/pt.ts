@@ -314,8 +314,6 @@ export const catalog: Catalog = {
   "Every server has this console.": "Todos os servidores têm esta consola.",
   "Everything moves to other servers. VMs that restart for this: {count}.":
     "Tudo passa para outros servidores. VMs que reiniciam por isso: {count}.",
-  "Everything written to its disks since {time} is lost.":
-    "Perde-se tudo o que foi escrito nos seus discos desde {time}.",
   "Existing port": "Porta existente",
   "Existing VMs keep their size.": "As VMs existentes mantêm o tamanho.",
   "Existing VMs still accept the key.": "As VMs existentes continuam a aceitar a chave.",

@@ -321,7 +321,7 @@ export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
   destructive(t("Revert"), () => ({
     title: `${t("Revert")}: ${vm.name}`,
     intro: t("The VM has to be stopped."),
-    loses: () => t("Everything written to its disks since {time} is lost.", { time: dateTime(snapshot.taken_at) }),
+    loses: () => t("Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.", { time: dateTime(snapshot.taken_at) }),
     confirm: () => vm.name,
     command: () => on("vm revert", vm, snapshot.name),
     run: () => send("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),

@@ -52,9 +52,8 @@ impl Client {
         self.delete(&["v1", "vms", vm, "snapshots", snapshot], project).await
     }
 
-    pub async fn revert_vm(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<VmSnapshot> {
-        let revert = VmRevert { snapshot: snapshot.into() };
-        self.json(Call::new(Method::POST, &["v1", "vms", vm, "revert"]).query(&within(project)).body(&revert))
+    pub async fn revert_vm(&self, vm: &str, project: Option<&str>, revert: &VmRevert) -> Result<VmSnapshot> {
+        self.json(Call::new(Method::POST, &["v1", "vms", vm, "revert"]).query(&within(project)).body(revert))
             .await
     }
 

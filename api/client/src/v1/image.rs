@@ -119,6 +119,9 @@ pub struct Image {
     /// until it is published or made standalone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_replicas: bool,
+    /// When the image is deleted by itself. Set if it holds what a revert or a rebuild has replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Time>,
     /// Approximate space that the snapshot uses in each of its volume's replicas. Data that snapshots share
     /// counts for one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -367,6 +367,9 @@ pub struct Volume {
     /// Whether the volume is being restored from a backup or a snapshot, and cannot be used yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
+    /// The image that holds what the last revert or rebuild has replaced, until it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_contents: Option<Reference>,
     /// Approximate space that the volume's snapshots use in each replica; absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots_mib: Option<u64>,
@@ -461,6 +464,9 @@ pub struct VolumeChange {
     /// Reverts the volume even if `image` is a snapshot or copy of another volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// A revert gives up the present contents, instead of keeping them for the trash's retention.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
     /// Start verifying all replicas against their checksums. Damaged blocks are repaired from another replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,

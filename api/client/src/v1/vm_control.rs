@@ -41,6 +41,9 @@ pub struct VmAction {
     /// The timeout for `set_shutdown_timeout`. When absent, that action returns to the city's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_timeout_s: Option<u32>,
+    /// A `rebuild` gives up the disk's contents, instead of keeping them for the trash's retention.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
     /// The incoming traffic that is allowed, only for `add_own_group`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<SecurityRule>,
@@ -48,7 +51,7 @@ pub struct VmAction {
 
 impl From<VmActionKind> for VmAction {
     fn from(action: VmActionKind) -> Self {
-        Self { action, image: None, flavor: None, shutdown_timeout_s: None, allow: Vec::new() }
+        Self { action, image: None, flavor: None, shutdown_timeout_s: None, purge: false, allow: Vec::new() }
     }
 }
 

@@ -25,6 +25,9 @@ pub struct VmSnapshot {
     pub consistency: SnapshotConsistency,
     /// Whether all of the snapshot's images still exist. Only then can the VM be reverted to it.
     pub complete: bool,
+    /// When the snapshot is deleted by itself. Set if it holds what a revert or a rebuild has replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Time>,
     pub disks: Vec<SnapshotDisk>,
 }
 
@@ -50,6 +53,9 @@ pub struct VmSnapshotCreate {
 pub struct VmRevert {
     /// The snapshot's name.
     pub snapshot: String,
+    /// Gives up the present contents, instead of keeping them for the trash's retention.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -63,6 +63,11 @@ pub trait Served: Of + Clone + Send + Sync {
         false
     }
 
+    /// Whether a revert gives up the volume's present contents.
+    fn purges(_body: &Self::Change) -> bool {
+        false
+    }
+
     /// Refuses a change that the state would accept, but that destroys data by mistake.
     fn is_safe_change(
         &self,

@@ -16,6 +16,7 @@ mod erasure;
 mod event;
 mod file;
 mod flavor;
+mod former_contents;
 mod hardware;
 mod history;
 pub mod image;

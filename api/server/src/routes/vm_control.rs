@@ -13,7 +13,10 @@ use scp_state::State;
 use sha_crypt::{Sha512Params, sha512_crypt_b64};
 use sha2::{Digest as _, Sha256};
 
-use super::resource::{self, Look};
+use super::{
+    former_contents::{self, Replaced},
+    resource::{self, Look},
+};
 use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
@@ -43,6 +46,11 @@ pub(crate) async fn control_vm(
         call.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
     }
     let command = command(id, action(&call.state, vm, &body)?);
+    if body.action == VmActionKind::Rebuild {
+        let root = call.state.root_of(id);
+        let replaced = Replaced { vm: Some(id), volumes: root.as_slice(), purges: body.purge };
+        former_contents::keep(&call, replaced, &command).await?;
+    }
     call.commit(command).await?;
     call.one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
@@ -68,6 +76,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         "shutdown_timeout_s",
         "is only for set_shutdown_timeout",
     );
+    invalid.check(!body.purge || body.action == VmActionKind::Rebuild, "purge", "is only for rebuild");
     invalid.check(body.allow.is_empty() || body.action == VmActionKind::AddOwnGroup, "allow", "is only for add_own_group");
     let action = match body.action {
         VmActionKind::AddOwnGroup => own_group(state, vm, &body.allow, &mut invalid),

@@ -11,7 +11,10 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::resource::backup;
+use super::{
+    former_contents::{self, Replaced},
+    resource::backup,
+};
 use crate::{
     admission::{image::action_for, may_snapshot},
     authorize::{Action, Scope},
@@ -29,7 +32,7 @@ fn listed_parts(state: &State, vm: VmId) -> impl Iterator<Item = (&Image, &Snaps
 
 fn view(state: &State, vm: VmId, name: &Name) -> Option<v1::VmSnapshot> {
     let parts = state.vm_snapshot(vm, name);
-    let (_, first) = parts.first()?;
+    let (image, first) = parts.first()?;
     let disks = parts.iter().map(|(image, part)| v1::SnapshotDisk {
         volume: v1::Reference { id: part.source.id.to_string(), name: part.source.name.to_string() },
         image: v1::Reference { id: image.id.to_string(), name: image.name.to_string() },
@@ -40,6 +43,7 @@ fn view(state: &State, vm: VmId, name: &Name) -> Option<v1::VmSnapshot> {
         taken_at: first.taken_at.into(),
         consistency: consistency(first.consistency),
         complete: first.disks == parts.len() as u64,
+        expires_at: image.expires_at().map(Into::into),
         disks: disks.collect(),
     })
 }
@@ -130,7 +134,7 @@ pub(crate) async fn delete_vm_snapshot(
     call.no_content()
 }
 
-/// Revert all volumes of a snapshot, or none. The VM must be stopped; what was written since is lost.
+/// Revert all volumes of a snapshot, or none. The VM must be stopped. Their present contents become a snapshot that expires.
 #[utoipa::path(post, path = "/v1/vms/{vm}/revert", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     request_body = v1::VmRevert,
     responses(
@@ -148,13 +152,15 @@ pub(crate) async fn revert_vm(
     call.may(Action::ResourceManage, Scope::Project(project))?;
     let snapshot =
         Name::new(body.snapshot).map_err(|error| Problem::invalid_field("snapshot", error.to_string()))?;
-    call.commit(Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() })).await?;
     let volumes: Vec<_> = call
         .state
         .vm_snapshot(vm, &snapshot)
         .iter()
         .filter_map(|(_, part)| Some(call.state.volume_to_revert(vm, &part.source)?.0.id))
         .collect();
+    let command = Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() });
+    former_contents::keep(&call, Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge }, &command).await?;
+    call.commit(command).await?;
     super::resource::reverts::wait(&mut call, &volumes).await?;
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)
 }

@@ -230,6 +230,7 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         replicas_possible: Some(replicas_possible(state, image)),
         replicas: image.replicas.iter().chain(in_replicas).map(replica).collect(),
         in_replicas: image.is_in_replicas(),
+        expires_at: image.expires_at().map(Into::into),
         snapshot_mib: state.snapshot_of(image).map(|it| it.saved_mib),
         created_at: image.created_at.into(),
         firmware: match state.compute.uefi_images.contains(&image.id) {

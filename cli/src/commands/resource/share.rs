@@ -45,7 +45,7 @@ pub enum Command {
         /// Name of the image
         name: String,
     },
-    /// Revert a share to a snapshot; later writes are lost. It needs an operator
+    /// Revert a share to a snapshot; its present files become a snapshot that expires. It needs an operator
     Revert {
         /// Name or id of the share
         share: String,
@@ -54,6 +54,9 @@ pub enum Command {
         /// Accept a snapshot or copy of another share
         #[arg(long)]
         force: bool,
+        /// Give up the present contents, instead of keeping them like an entry of the trash
+        #[arg(long)]
+        purge: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -178,9 +181,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Snapshot { share, name } => {
             app.out.data(&copies::snapshot(app, share, name).await?, image::show)
         }
-        Command::Revert { share, snapshot, force, yes } => {
+        Command::Revert { share, snapshot, force, purge, yes } => {
             let (volume, snapshot) = (share.clone(), snapshot.clone());
-            volume::run(&volume::Command::Revert { volume, snapshot, force: *force, yes: *yes }, app).await
+            volume::run(&volume::Command::Revert { volume, snapshot, force: *force, purge: *purge, yes: *yes }, app).await
         }
     }
 }

@@ -87,7 +87,7 @@ pub enum Command {
         #[arg(long)]
         vm: Option<String>,
     },
-    /// Revert a volume to a snapshot; later writes are lost
+    /// Revert a volume to a snapshot; its present contents become a snapshot that expires
     Revert {
         /// Name or id of the volume; its VM has to be stopped
         volume: String,
@@ -96,6 +96,9 @@ pub enum Command {
         /// Accept a snapshot or copy of another volume
         #[arg(long)]
         force: bool,
+        /// Give up the present contents, instead of keeping them like an entry of the trash
+        #[arg(long)]
+        purge: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -207,6 +210,7 @@ impl Shown for Volume {
             ("encrypted", crate::commands::encryption::state_over(self.encryption, image)),
         ];
         rows.extend(self.snapshots_mib.map(|it| ("snapshots", format!("{} in each replica", mib(it)))));
+        rows.extend(self.former_contents.as_ref().map(|image| ("former contents", image.name.clone())));
         rows.extend(super::volume_check::details(self));
         match &self.share {
             Some(it) => rows.extend(share::details(self, it)),
@@ -390,14 +394,14 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&image, crate::commands::image::show)
         }
         Command::Clone { volume, name, vm } => clone(app, volume, name, vm.clone()).await,
-        Command::Revert { volume, snapshot, force, yes } => {
+        Command::Revert { volume, snapshot, force, purge, yes } => {
             if terminal::is_there() {
-                let question =
-                    format!("Replace all data on volume {volume} with {snapshot}? This cannot be undone.");
+                let finality = crate::commands::vm_snapshot::finality(*purge);
+                let question = format!("Replace all data on volume {volume} with {snapshot}?{finality}");
                 terminal::confirm(&question, *yes)?;
             }
             let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
-            let change = VolumeChange { image, revert, force: *force, ..VolumeChange::default() };
+            let change = VolumeChange { image, revert, force: *force, purge: *purge, ..VolumeChange::default() };
             change_replicas(app, volume, change).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,

@@ -97,6 +97,7 @@ pub enum ImageChange {
     Standalone,
     /// Marks the image as booting with UEFI. This is normally detected from the image file, which a snapshot does not have.
     Uefi,
+    ExpiresAt(crate::Timestamp),
 }
 
 /// Deletes an image that may be in use. Its data stays until the last VM or volume that reads from it is gone.

@@ -116,6 +116,7 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
             settings.members.insert(*project, *membership);
             at_most("projects that share one image", settings.members.len(), MEMBERS_MAX)?;
         }
+        ImageChange::ExpiresAt(at) => settings.expires_at = Some(*at),
         ImageChange::Source(source) => image.source = Some(*source),
         ImageChange::Snapshot { volume, id: snapshot } => {
             return state.claim_snapshot(id, *volume, *snapshot);

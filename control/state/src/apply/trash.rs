@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use scp_model::{
     EventKind, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit, VmId,
-    command::{MoveToTrash, PurgeFromTrash, SetDormant, SetProtection, SetTrashRetention},
+    command::{MoveToTrash, PurgeFromTrash, RetireImage, SetDormant, SetProtection, SetTrashRetention},
     database::{Database, MemberHealth, MemberPhase},
     resource::{Resource, Spec},
     trash::{DeletedVm, FormerDisk, PurgeReason, RETENTION_S_MAX, TrashEvent, Trashed, VmPart},
@@ -285,12 +285,21 @@ impl Change<'_> {
 
     /// Deletes a resource that is not in the trash.
     pub(super) fn delete_for_good(&mut self, key: ResourceKey) {
+        self.drop_former_contents(key);
         if !self.state.is_needed_by_snapshot(key) {
             return self.drop_resource(key);
         }
         self.keep_class(key);
         self.trash_resource(key, None);
         self.purge(key, PurgeReason::Requested);
+    }
+
+    /// Deletes what reverts have replaced on a volume, which would otherwise keep the purged volume's replicas.
+    fn drop_former_contents(&mut self, key: ResourceKey) {
+        let images = self.state.former_contents(key.id).filter(|_| key.kind == Kind::Volume);
+        for id in images.map(|image| image.id).collect::<Vec<_>>() {
+            RetireImage { id }.apply(self).expect("an image that expires is neither protected nor deleted");
+        }
     }
 
     /// A volume that outlives its VM keeps the VM's data class.
@@ -313,6 +322,7 @@ impl Change<'_> {
 
     /// Permanently deletes a trash entry.
     pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
+        self.drop_former_contents(key);
         // The entry may be gone already: a purged volume is removed with the last user of its snapshot.
         let Some(entry) = self.state.resources.get(&key).cloned() else { return };
         let (subject, name) = (entry.trash_subject(), entry.trash_name().clone());

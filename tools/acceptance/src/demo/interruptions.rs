@@ -31,7 +31,7 @@ const OPERATIONS: [&str; 9] = [
     "snapshot dataN snapshotN",
     "replicas dataN 2",
     "detach dataN",
-    "revert dataN snapshotN",
+    "revert dataN snapshotN --purge",
     "attach dataN ledger",
     "delete otherN --purge",
 ];

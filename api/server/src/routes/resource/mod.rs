@@ -34,8 +34,9 @@ use scp_model::{
     Command, Kind, ResourceId, ResourceKey, Subject, VmId,
     command::{ChangeResource, CreateResource, DeleteResource},
     network::spec::FloatingIp,
-    resource::Resource,
+    resource::{Of, Resource},
     vm::Vm,
+    volume::Volume,
 };
 use scp_state::State;
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -49,6 +50,7 @@ pub(super) use self::{
     steps::{change_as_step, create_as_step},
     volume::vm_disk,
 };
+use super::former_contents::{self, Replaced};
 pub(super) use crate::admission::resource::actions;
 pub use crate::admission::resource::{Look, Made, Served};
 use crate::{
@@ -70,7 +72,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
     };
     use scp_model::{
-        alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty, volume::Volume,
+        alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty,
     };
     let router = Router::new()
         .merge(routes_of::<Network>())
@@ -317,10 +319,17 @@ async fn change<T: Served>(
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;
     T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after, &body))?;
-    call.labels = labels;
+    let volumes = Volume::of(&spec).zip(Volume::of(&resource.spec));
+    let replaces_contents = volumes.is_some_and(|(after, before)| after.is_reverted_from(before));
     let change = ChangeResource { id: key.id, basis, spec };
     let command = Command::ChangeResource(Box::new(change));
     may_take_hosts(&call, &command)?;
+    if replaces_contents {
+        share_clients::is_unmounted(&call, resource).await?;
+        let replaced = Replaced { vm: None, volumes: &[key.id], purges: T::purges(&body) };
+        Box::pin(former_contents::keep(&call, replaced, &command)).await?;
+    }
+    call.labels = labels;
     call.commit(command).await?;
     reverts::wait(&mut call, reverted.as_slice()).await?;
     shown_again::<T>(&call, key)

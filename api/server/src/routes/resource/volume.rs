@@ -71,6 +71,10 @@ impl Served for Volume {
             encryption: encryption::of_volume(state, resource.id, self),
             flattened,
             snapshots_mib: snapshots.map(|it| it.saved_mib).reduce(u64::saturating_add),
+            former_contents: state.former_contents(resource.id).last().map(|image| v1::Reference {
+                id: image.id.to_string(),
+                name: image.name.to_string(),
+            }),
             restoring: state.fill_of(resource.id).is_some() || state.is_reverting(resource.id),
         }
     }
@@ -83,6 +87,10 @@ impl Served for Volume {
 
     fn is_revert(body: &Self::Change) -> bool {
         body.image.is_some()
+    }
+
+    fn purges(body: &Self::Change) -> bool {
+        body.purge
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {

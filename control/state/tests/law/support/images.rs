@@ -46,6 +46,7 @@ fn changes(world: &mut World, line: &Line<'_>) -> Vec<ImageChange> {
             .map(|it| ImageChange::Visibility(if it { Visibility::Public } else { Visibility::Private })),
         flag("protected").map(ImageChange::Protected),
         flag("deactivated").map(ImageChange::Deactivated),
+        line.number("expires").map(|at| ImageChange::ExpiresAt(Timestamp(at))),
         line.number("min-disk").map(ImageChange::MinDiskMib),
         line.number("min-memory").map(ImageChange::MinMemoryMib),
         shared.map(|project| ImageChange::Member(project, Some(Membership::Pending))),

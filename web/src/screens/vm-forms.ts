@@ -1,6 +1,6 @@
 // What can be done with a VM.
 import { may } from "../api/access";
-import { asApiError, send, url } from "../api/client";
+import { send, url } from "../api/client";
 import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, on, option, size, splitList } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
@@ -265,7 +265,9 @@ export function vmActions(vm: Vm) {
     !isOff && power(vm, "reboot", t("Restart"), interrupts),
     action(t("Resize"), () => ({
       title: `${t("Resize")}: ${vm.name}`,
-      intro: t("A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again."),
+      intro: t(
+        "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.",
+      ),
       fields: { flavor: flavorField(vm.flavor) },
       command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
       run: ({ flavor }) => change(vm, { flavor }),
@@ -321,7 +323,11 @@ export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
   destructive(t("Revert"), () => ({
     title: `${t("Revert")}: ${vm.name}`,
     intro: t("The VM has to be stopped."),
-    loses: () => t("Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.", { time: dateTime(snapshot.taken_at) }),
+    loses: () =>
+      t(
+        "Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.",
+        { time: dateTime(snapshot.taken_at) },
+      ),
     confirm: () => vm.name,
     command: () => on("vm revert", vm, snapshot.name),
     run: () => send("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),

@@ -90,7 +90,10 @@ function Snapshots({ item }: { item: Vm }) {
             columns={[
               [t("Name"), (it) => it.name],
               [t("Created"), (it) => <Time time={it.taken_at} />],
-              rows.some((it) => it.expires_at) && [t("Expires"), (it) => it.expires_at && <Time time={it.expires_at} />],
+              rows.some((it) => it.expires_at) && [
+                t("Expires"),
+                (it) => it.expires_at && <Time time={it.expires_at} />,
+              ],
               [t("Images"), (it) => <Links to="images" items={it.disks.map((disk) => disk.image)} />],
               may.change(item) && [
                 "",

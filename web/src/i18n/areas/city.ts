@@ -13,11 +13,33 @@ export const texts = {
       "Uno tras otro, los servidores traspasan sus servicios, instalan las actualizaciones y se reinician si es necesario. Los servicios que no pueden moverse se interrumpen.",
       "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
     ],
-  "You can restore it from the trash for {time}.": ["Pode restaurar a partir da reciclagem durante {time}.", "Puede restaurarlo desde la papelera durante {time}.", "Μπορείτε να το επαναφέρετε από τον κάδο για {time}."],
-  "The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.": ["A VM é desligada e perde o disco de arranque, os endereços e estes discos: {names}.", "La VM se apaga y pierde su disco de arranque, sus direcciones y estos discos: {names}.", "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, τις διευθύνσεις της και αυτούς τους δίσκους: {names}."],
-  "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.": ["Uma VM em execução recebe os novos processadores e a nova memória no próximo arranque. Se o tamanho tiver um disco maior, o disco cresce de imediato e nunca mais pode diminuir.", "Una VM en ejecución recibe sus nuevos procesadores y memoria en el próximo inicio. Si el tamaño tiene un disco mayor, el disco crece de inmediato y ya no puede reducirse.", "Μια VM που εκτελείται αποκτά τους νέους επεξεργαστές και τη νέα μνήμη στην επόμενη εκκίνηση. Αν το μέγεθος έχει μεγαλύτερο δίσκο, ο δίσκος μεγαλώνει αμέσως και δεν μπορεί ποτέ να μικρύνει."],
-  "From the trash, which has newer data": ["A partir da reciclagem, que tem dados mais recentes", "Desde la papelera, que tiene datos más recientes", "Από τον κάδο, που έχει νεότερα δεδομένα"],
-  "Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.": ["Os seus discos voltam a {time}. O conteúdo atual passa a ser um instantâneo, que dura tanto como uma entrada da reciclagem do projeto.", "Sus discos vuelven a {time}. Su contenido actual pasa a ser una instantánea, que dura tanto como una entrada de la papelera del proyecto.", "Οι δίσκοι της επιστρέφουν στις {time}. Τα τρέχοντα περιεχόμενά τους γίνονται στιγμιότυπο, που διαρκεί όσο μια εγγραφή στον κάδο του έργου."],
+  "You can restore it from the trash for {time}.": [
+    "Pode restaurar a partir da reciclagem durante {time}.",
+    "Puede restaurarlo desde la papelera durante {time}.",
+    "Μπορείτε να το επαναφέρετε από τον κάδο για {time}.",
+  ],
+  "The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.": [
+    "A VM é desligada e perde o disco de arranque, os endereços e estes discos: {names}.",
+    "La VM se apaga y pierde su disco de arranque, sus direcciones y estos discos: {names}.",
+    "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, τις διευθύνσεις της και αυτούς τους δίσκους: {names}.",
+  ],
+  "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.":
+    [
+      "Uma VM em execução recebe os novos processadores e a nova memória no próximo arranque. Se o tamanho tiver um disco maior, o disco cresce de imediato e nunca mais pode diminuir.",
+      "Una VM en ejecución recibe sus nuevos procesadores y memoria en el próximo inicio. Si el tamaño tiene un disco mayor, el disco crece de inmediato y ya no puede reducirse.",
+      "Μια VM που εκτελείται αποκτά τους νέους επεξεργαστές και τη νέα μνήμη στην επόμενη εκκίνηση. Αν το μέγεθος έχει μεγαλύτερο δίσκο, ο δίσκος μεγαλώνει αμέσως και δεν μπορεί ποτέ να μικρύνει.",
+    ],
+  "From the trash, which has newer data": [
+    "A partir da reciclagem, que tem dados mais recentes",
+    "Desde la papelera, que tiene datos más recientes",
+    "Από τον κάδο, που έχει νεότερα δεδομένα",
+  ],
+  "Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.":
+    [
+      "Os seus discos voltam a {time}. O conteúdo atual passa a ser um instantâneo, que dura tanto como uma entrada da reciclagem do projeto.",
+      "Sus discos vuelven a {time}. Su contenido actual pasa a ser una instantánea, que dura tanto como una entrada de la papelera del proyecto.",
+      "Οι δίσκοι της επιστρέφουν στις {time}. Τα τρέχοντα περιεχόμενά τους γίνονται στιγμιότυπο, που διαρκεί όσο μια εγγραφή στον κάδο του έργου.",
+    ],
   "Only check for updates": [
     "Apenas procurar atualizações",
     "Solo buscar actualizaciones",

@@ -50,15 +50,18 @@ export function restore(saved: Saved, point: Point) {
           when: (it) => it.mode !== "trash",
         },
     },
-    command: (it) => it.mode === "trash" ? ["trash", "restore", named(saved)] : [
-      "restore",
-      saved.kind,
-      named(saved),
-      "--from",
-      point.target,
-      option("--to", moment(it)),
-      option("--as", it.name),
-    ],
+    command: (it) =>
+      it.mode === "trash"
+        ? ["trash", "restore", named(saved)]
+        : [
+            "restore",
+            saved.kind,
+            named(saved),
+            "--from",
+            point.target,
+            option("--to", moment(it)),
+            option("--as", it.name),
+          ],
     async run(it, context) {
       if (it.mode === "trash") {
         await send("POST", `/v1/trash/${saved.id}/restore`, {} satisfies Api["TrashRestore"]);

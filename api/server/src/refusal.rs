@@ -58,9 +58,13 @@ impl Call {
                     "Delete something, or ask an administrator for a larger quota: {command}"
                 ))
             }
-            Rejection::Coded { message, .. } if *message == message::trash_holds_space() => trash_holds_space(),
-            Rejection::Coded { message, .. } if *message == message::trash_is_full() => Problem::from(rejection)
-                .remedy("Purge what is no longer needed: scpctl trash list; scpctl trash purge NAME"),
+            Rejection::Coded { message, .. } if *message == message::trash_holds_space() => {
+                trash_holds_space()
+            }
+            Rejection::Coded { message, .. } if *message == message::trash_is_full() => {
+                Problem::from(rejection)
+                    .remedy("Purge what is no longer needed: scpctl trash list; scpctl trash purge NAME")
+            }
             Rejection::InUse { subject: Subject::Image(image), .. } => self.image_in_use(*image, rejection),
             Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Volume => {
                 volume_in_use(state, *key, rejection)

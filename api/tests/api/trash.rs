@@ -110,10 +110,12 @@ async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
     let id: scp_model::ResourceId = volume(&city).await.parse().expect("an id");
     city.cluster.allow_snapshots();
     let mut state = city.cluster.snapshot();
-    state.storage.volumes.get_mut(&id).expect("it was created").contents = scp_model::volume::Contents::MayDiffer;
+    state.storage.volumes.get_mut(&id).expect("it was created").contents =
+        scp_model::volume::Contents::MayDiffer;
     city.cluster.reset(state);
 
-    let revert = || city.by("member", Method::PATCH, "/v1/volumes/data").json(json!({ "image": "blank" })).send();
+    let revert =
+        || city.by("member", Method::PATCH, "/v1/volumes/data").json(json!({ "image": "blank" })).send();
     city.put("member", "/v1/volumes/data/protection", json!({ "protected": true })).await.ok();
     revert().await.problem("wrong_state");
     city.put("member", "/v1/volumes/data/protection", json!({ "protected": false })).await.ok();

@@ -205,15 +205,23 @@ async fn a_vm_has_its_own_security_group_and_its_clone_gets_a_copy() {
     city.post("member", "/v1/vms/web/actions", action).await.ok();
     let ports = json!([{ "security_groups": ["default", "web"] }]);
     let vm = |name: &str| json!({ "name": name, "flavor": "small", "image": "", "ports": ports });
-    city.post("member", "/v1/vm-imports", json!({ "vm": vm("twin"), "disks": [], "clone_of": "web" })).await.ok();
+    city.post("member", "/v1/vm-imports", json!({ "vm": vm("twin"), "disks": [], "clone_of": "web" }))
+        .await
+        .ok();
     for name in ["web", "twin"] {
         let group = city.get("member", &format!("/v1/security-groups/{name}")).await.ok();
         assert_eq!((&group["vm"]["name"], &group["ports"]), (&json!(name), &json!(1)));
         assert_eq!(group["rules"], json!([{ "allow": "tcp:22" }]));
     }
 
-    city.post("member", "/v1/vm-imports", json!({ "vm": vm("mail"), "disks": [{ "size_mib": 8 }] })).await.ok();
-    assert_eq!(city.get("member", "/v1/security-groups/web").await.ok()["vm"], Value::Null, "it is shared now");
+    city.post("member", "/v1/vm-imports", json!({ "vm": vm("mail"), "disks": [{ "size_mib": 8 }] }))
+        .await
+        .ok();
+    assert_eq!(
+        city.get("member", "/v1/security-groups/web").await.ok()["vm"],
+        Value::Null,
+        "it is shared now"
+    );
     for name in ["web", "twin"] {
         city.delete("member", &format!("/v1/vms/{name}")).await.ok();
     }

@@ -74,7 +74,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Rebuild { name: Name { name }, image, purge, yes } => {
             if terminal::is_there() {
                 let finality = vm_snapshot::finality(*purge);
-                terminal::confirm(&format!("Rebuild VM {name}, and replace all data on its disk?{finality}"), *yes)?;
+                terminal::confirm(
+                    &format!("Rebuild VM {name}, and replace all data on its disk?{finality}"),
+                    *yes,
+                )?;
             }
             let action = v1::VmAction { image: image.clone(), purge: *purge, ..VmActionKind::Rebuild.into() };
             act(name, &action, "is being rebuilt.", app).await?;

@@ -104,10 +104,7 @@ pub async fn delete(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
 pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     let Snapshot { vm, name } = &revert.snapshot;
     if terminal::is_there() {
-        terminal::confirm(
-            &format!("Revert VM {vm} to {name}?{}", finality(revert.purge)),
-            revert.yes,
-        )?;
+        terminal::confirm(&format!("Revert VM {vm} to {name}?{}", finality(revert.purge)), revert.yes)?;
     }
     let request = VmRevert { snapshot: name.clone(), purge: revert.purge };
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), &request).await?;
@@ -135,9 +132,12 @@ pub fn finality(purges: bool) -> &'static str {
 /// Names the snapshot that holds what the VM's last revert or rebuild has replaced.
 pub async fn name_former_contents(vm: &str, app: &App) -> Result<()> {
     let snapshots = app.client().await?.list_vm_snapshots(vm, app.within(vm).as_deref()).await?.items;
-    if let Some((snapshot, until)) = snapshots.iter().rev().find_map(|snapshot| Some((snapshot, snapshot.expires_at?))) {
+    if let Some((snapshot, until)) =
+        snapshots.iter().rev().find_map(|snapshot| Some((snapshot, snapshot.expires_at?)))
+    {
         let VmSnapshot { name, taken_at, .. } = snapshot;
-        app.out.talk(format!("Its contents of {taken_at} are kept until {until}: scpctl vm revert {vm} {name}"));
+        app.out
+            .talk(format!("Its contents of {taken_at} are kept until {until}: scpctl vm revert {vm} {name}"));
     }
     Ok(())
 }

@@ -147,7 +147,9 @@ fn judge_copies<'a>(
     match feasible(&others) {
         0 => (
             format!("{placed} No further node is feasible."),
-            restart.or_else(|| purge_trash(state, copies.unit().subject())).or_else(|| Some(remedy(state, board, copies))),
+            restart
+                .or_else(|| purge_trash(state, copies.unit().subject()))
+                .or_else(|| Some(remedy(state, board, copies))),
         ),
         count => (format!("{placed} Further nodes that are feasible: {count}."), restart),
     }

@@ -47,7 +47,12 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
 /// Plans the deletion of the images whose time is over. Disks that were created from one keep its data.
 pub(crate) fn expired_images<'a>(round: &Round<'a>) -> impl Iterator<Item = Command> + use<'a> {
     let now = round.view.now;
-    let expired = round.state.compute.images.values().filter(move |image| image.expires_at().is_some_and(|at| at <= now));
+    let expired = round
+        .state
+        .compute
+        .images
+        .values()
+        .filter(move |image| image.expires_at().is_some_and(|at| at <= now));
     expired.map(|image| Command::RetireImage(RetireImage { id: image.id }))
 }
 
@@ -109,15 +114,20 @@ fn free_memory(round: &Round<'_>) -> Option<Command> {
         .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()))?;
     let supposed = state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
     let helps = !placements(round, &supposed).is_empty();
-    helps.then_some(Command::SetDormant(SetDormant { database: *id, is_dormant: true, basis: status.revision }))
+    helps.then_some(Command::SetDormant(SetDormant {
+        database: *id,
+        is_dormant: true,
+        basis: status.revision,
+    }))
 }
 
 /// Purges an entry whose space the replacement of a lost replica needs.
 fn purge_for_rebuild(round: &Round<'_>) -> Option<Command> {
     let state = round.state;
     let supposed = state.without_trash(|takes| takes);
-    let (node, command) =
-        placements(round, &supposed).into_iter().find(|(_, command)| replaces_lost_replica(round, command))?;
+    let (node, command) = placements(round, &supposed)
+        .into_iter()
+        .find(|(_, command)| replaces_lost_replica(round, command))?;
     let needs_system_disk = matches!(command, Command::AssignMember(_));
     let helps = |copy: &TrashedCopy<'_>| match copy.disk {
         None => true,
@@ -141,7 +151,8 @@ fn replaces_lost_replica(round: &Round<'_>, command: &Command) -> bool {
         disk.is_some_and(|disk| disk.faulty_since.is_some())
             || state.nodes.get(&node).is_some_and(|node| !node.is_up() && round.must_leave(unit, node))
     };
-    !state.is_trashed(unit.subject()) && state.disks_of(unit).into_iter().any(|(node, disk)| is_lost(node, disk))
+    !state.is_trashed(unit.subject())
+        && state.disks_of(unit).into_iter().any(|(node, disk)| is_lost(node, disk))
 }
 
 /// The placements that this round would make if the state were `supposed`.

@@ -280,7 +280,8 @@ fn an_image_that_expires_is_deleted_then_unless_it_is_protected() {
     let mut town = Town::of(&["n1"], 5);
     for (name, is_protected) in [("former", false), ("wanted", true)] {
         town.image(name, "n1");
-        let changes = vec![ImageChange::ExpiresAt(town.now.plus_ms(60_000)), ImageChange::Protected(is_protected)];
+        let changes =
+            vec![ImageChange::ExpiresAt(town.now.plus_ms(60_000)), ImageChange::Protected(is_protected)];
         town.lead(Command::ChangeImage(ChangeImage { id: town.image_id(name), changes })).expect("it exists");
     }
     for (pause_ms, left) in [(59_000, [true, true]), (1_000, [false, true])] {

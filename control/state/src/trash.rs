@@ -2,8 +2,8 @@
 
 use scp_model::{
     DiskId, Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit,
-    VmId, database::Database, holding::Holding, image::Image, node::Node, resource::Resource, trash::RETENTION_S,
-    vm::VmSpec, volume::Volume,
+    VmId, database::Database, holding::Holding, image::Image, node::Node, resource::Resource,
+    trash::RETENTION_S, vm::VmSpec, volume::Volume,
 };
 
 use crate::{
@@ -191,7 +191,8 @@ impl State {
                 let Some((volume, status)) = found else { return 0 };
                 let fits = |node: &&Node| {
                     status.replicas.contains_key(&node.id) && !node.draining
-                        || feasibility::obstacle_of_replica(self, id, volume, node, Room::of(self, node)).is_none()
+                        || feasibility::obstacle_of_replica(self, id, volume, node, Room::of(self, node))
+                            .is_none()
                 };
                 nodes.filter(fits).take(volume.replicas.into()).count()
             }

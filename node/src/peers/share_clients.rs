@@ -17,7 +17,8 @@ use crate::proposer::Proposer;
 pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAddr>, String> {
     let state = proposer.published.state();
     let share = state.spec_of::<Volume>(id).and_then(|volume| volume.share).unwrap_or_default();
-    let router = networks_here(&state, proposer.me()).into_iter().find(|(network, _)| Some(*network) == share.network);
+    let router =
+        networks_here(&state, proposer.me()).into_iter().find(|(network, _)| Some(*network) == share.network);
     let Some(((_, router), address)) = router.zip(share.address) else { return Ok(Vec::new()) };
 
     let mut ss = Command::new("ss");

@@ -240,7 +240,8 @@ async fn revert(os: &mut Os, id: ResourceId, image: ImageId) -> Result<()> {
             return Err(Fault::conflict("The clone was attached before its data arrived."));
         }
         let tag = os.state.tag(subject(id));
-        let request = V1::patch(format!("/v1/volumes/{id}"), &json!({ "image": image.to_string(), "purge": true }));
+        let request =
+            V1::patch(format!("/v1/volumes/{id}"), &json!({ "image": image.to_string(), "purge": true }));
         Ok(request.if_match(tag).annotations(AnnotationChange::default().remove_attribute(CLONE_IMAGE)))
     };
     os.change(request).await

@@ -108,8 +108,11 @@ impl Run {
         if self.record().is_none_or(|operation| operation.attempts <= 1) {
             return Ok(());
         }
-        Err(Problem::new(crate::Code::Failed, "the snapshot was interrupted, and the disks may have changed since it was requested")
-            .remedy("Take a new snapshot."))
+        Err(Problem::new(
+            crate::Code::Failed,
+            "the snapshot was interrupted, and the disks may have changed since it was requested",
+        )
+        .remedy("Take a new snapshot."))
     }
 
     /// Returns a `Call` whose commands count as steps of this operation. The same holds for its [sub-requests](Call::step).

@@ -45,7 +45,11 @@ pub(super) async fn keep(call: &Call, replaced: Replaced<'_>, command: &Command)
     volumes.iter().try_for_each(|volume| is_unprotected(state, replaced.vm, *volume))?;
 
     volumes.retain(|volume| has_own_data(state, *volume));
-    if replaced.purges || volumes.is_empty() || state.level < Level::FIFTH || state.trash_retention_s(project) == 0 {
+    if replaced.purges
+        || volumes.is_empty()
+        || state.level < Level::FIFTH
+        || state.trash_retention_s(project) == 0
+    {
         return Ok(());
     }
     // If the command will be refused, let its commit say why.
@@ -80,14 +84,21 @@ fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(),
 
 /// Whether a volume was ever opened, and is not partly written by an earlier revert.
 fn has_own_data(state: &State, id: ResourceId) -> bool {
-    let is_touched = state.storage.volumes.get(&id).is_some_and(|status| status.contents != Contents::Untouched);
+    let is_touched =
+        state.storage.volumes.get(&id).is_some_and(|status| status.contents != Contents::Untouched);
     is_touched && state.is_written(id) && !state.is_reverting(id)
 }
 
-async fn take(call: &Call, project: ProjectId, vm: Option<VmId>, volumes: &[ResourceId]) -> Result<(), Problem> {
+async fn take(
+    call: &Call,
+    project: ProjectId,
+    vm: Option<VmId>,
+    volumes: &[ResourceId],
+) -> Result<(), Problem> {
     let name = format!("undo-{:08x}", call.made_id().as_u128() & 0xffff_ffff);
     let name = Name::new(name).expect("letters, digits and a hyphen");
-    let disks: Vec<(About, SourceVolume)> = volumes.iter().filter_map(|id| disk(call, project, &name, *id)).collect();
+    let disks: Vec<(About, SourceVolume)> =
+        volumes.iter().filter_map(|id| disk(call, project, &name, *id)).collect();
     if disks.iter().all(|(image, _)| call.state.compute.images.contains_key(&image.id)) {
         return Ok(());
     }
@@ -102,7 +113,10 @@ async fn take(call: &Call, project: ProjectId, vm: Option<VmId>, volumes: &[Reso
 
     let mut images = BTreeMap::new();
     for (About { id, project, name, visibility }, source) in disks {
-        let changes = vec![ImageChange::Snapshot { volume: source.id, id: taken.id }, ImageChange::ExpiresAt(expires_at)];
+        let changes = vec![
+            ImageChange::Snapshot { volume: source.id, id: taken.id },
+            ImageChange::ExpiresAt(expires_at),
+        ];
         let register = RegisterImage { id, project, name, visibility, pending: Pending::InReplicas, changes };
         step(call).commit(Command::RegisterImage(Box::new(register))).await?;
         images.insert(id, source);
@@ -121,13 +135,19 @@ fn step(call: &Call) -> Call {
 }
 
 /// Describes the image that keeps a volume's contents. Its id is its name if the volume's name is too long for a prefix.
-fn disk(call: &Call, project: ProjectId, snapshot: &Name, volume: ResourceId) -> Option<(About, SourceVolume)> {
+fn disk(
+    call: &Call,
+    project: ProjectId,
+    snapshot: &Name,
+    volume: ResourceId,
+) -> Option<(About, SourceVolume)> {
     let source = SourceVolume {
         id: volume,
         name: call.state.name_of(Unit::Replica(volume).subject())?.clone(),
         is_root: call.state.spec_of::<Volume>(volume)?.is_root,
     };
     let id = ImageId(derived(call.made_id(), &[volume.0.as_bytes()]));
-    let name = Name::new(format!("{snapshot}-{}", source.name)).or_else(|_| Name::new(id.to_string())).ok()?;
+    let name =
+        Name::new(format!("{snapshot}-{}", source.name)).or_else(|_| Name::new(id.to_string())).ok()?;
     Some((About { id, project, name, visibility: Visibility::Private }, source))
 }

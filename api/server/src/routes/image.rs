@@ -320,6 +320,9 @@ pub fn is_in_no_vm_snapshot(state: &scp_state::State, image: &Image) -> Result<(
     let Some(part) = &image.snapshot else { return Ok(()) };
     let Some(vm) = state.compute.vms.get(&part.vm) else { return Ok(()) };
     let (snapshot, vm) = (&part.name, &vm.spec.name);
-    Err(Problem::new(Code::InUse, format!("image {} is a disk of snapshot {snapshot} of VM {vm}", image.name))
-        .remedy(format!("Delete the snapshot with all of its disks: scpctl vm delete-snapshot {vm} {snapshot}")))
+    Err(Problem::new(
+        Code::InUse,
+        format!("image {} is a disk of snapshot {snapshot} of VM {vm}", image.name),
+    )
+    .remedy(format!("Delete the snapshot with all of its disks: scpctl vm delete-snapshot {vm} {snapshot}")))
 }

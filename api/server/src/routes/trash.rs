@@ -129,7 +129,8 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
         kind: subject.kind().into(),
         name: entry.trash_name().to_string(),
         project: project_reference(state, entry.project?),
-        size_mib: entry.disk_mib() + state.trashed_with(entry).into_iter().map(Resource::disk_mib).sum::<u64>(),
+        size_mib: entry.disk_mib()
+            + state.trashed_with(entry).into_iter().map(Resource::disk_mib).sum::<u64>(),
         volumes: disks.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() }).collect(),
         addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
         deleted_at: trashed.deleted_at.into(),

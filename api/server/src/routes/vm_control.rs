@@ -77,7 +77,11 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         "is only for set_shutdown_timeout",
     );
     invalid.check(!body.purge || body.action == VmActionKind::Rebuild, "purge", "is only for rebuild");
-    invalid.check(body.allow.is_empty() || body.action == VmActionKind::AddOwnGroup, "allow", "is only for add_own_group");
+    invalid.check(
+        body.allow.is_empty() || body.action == VmActionKind::AddOwnGroup,
+        "allow",
+        "is only for add_own_group",
+    );
     let action = match body.action {
         VmActionKind::AddOwnGroup => own_group(state, vm, &body.allow, &mut invalid),
         VmActionKind::PowerOff => Some(VmAction::PowerOff),

@@ -317,7 +317,8 @@ async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
 /// Gives a clone copies of its source's own security groups in their place, so that a rule for one VM does not open the other.
 async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(), Problem> {
     let state = call.state.clone();
-    for (original, group) in state.each::<SecurityGroup>().filter(|(group, _)| group.made_for == Some(source)) {
+    for (original, group) in state.each::<SecurityGroup>().filter(|(group, _)| group.made_for == Some(source))
+    {
         let users = state.ports_of(clone).filter(|(_, port)| port.groups.contains(&original.id));
         let ports = users.map(|(port, _)| port.id).collect();
         let copy = OwnGroup { group: group.clone(), ports, replaces: Some(original.id) };

@@ -159,7 +159,8 @@ pub(crate) async fn revert_vm(
         .filter_map(|(_, part)| Some(call.state.volume_to_revert(vm, &part.source)?.0.id))
         .collect();
     let command = Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() });
-    former_contents::keep(&call, Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge }, &command).await?;
+    former_contents::keep(&call, Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge }, &command)
+        .await?;
     call.commit(command).await?;
     super::resource::reverts::wait(&mut call, &volumes).await?;
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)

@@ -15,14 +15,19 @@ const EARLY_PURGE_SHOWN_MS: u64 = 24 * 3_600_000;
 
 /// Warns of entries that were purged before they expired.
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
-    let recent = state.events.iter().rev().take_while(|event| now.since_ms(event.time) < EARLY_PURGE_SHOWN_MS);
+    let recent =
+        state.events.iter().rev().take_while(|event| now.since_ms(event.time) < EARLY_PURGE_SHOWN_MS);
     let mut purges = recent.filter(|event| {
         matches!(event.kind, EventKind::Trash(TrashEvent::Purged { reason: PurgeReason::SpaceNeeded, .. }))
     });
     if let Some(last) = purges.next() {
         let message = "entries of the trash were purged early, to keep live data safe".to_owned();
-        out.add("trash_purged_early", message, "See which, and add disk space: scpctl events; scpctl storage list")
-            .since(Some(last.time));
+        out.add(
+            "trash_purged_early",
+            message,
+            "See which, and add disk space: scpctl events; scpctl storage list",
+        )
+        .since(Some(last.time));
     }
 }
 

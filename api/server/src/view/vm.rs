@@ -29,7 +29,8 @@ pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
 
 /// The data disks that are deleted with a VM.
 fn deleted_with(state: &State, vm: &Vm) -> Vec<v1::Reference> {
-    let own = state.volumes_of(vm.id).filter(|(disk, volume)| disk.made_for == Some(vm.id) && !volume.is_root);
+    let own =
+        state.volumes_of(vm.id).filter(|(disk, volume)| disk.made_for == Some(vm.id) && !volume.is_root);
     own.map(|(disk, _)| v1::Reference { id: disk.id.to_string(), name: disk.name.to_string() }).collect()
 }
 

@@ -282,7 +282,8 @@ async fn a_backup_does_not_take_the_name_of_a_newer_copy_in_the_trash() {
     let city = with_shop().await;
     back_up(&city.cluster);
     city.delete("member", "/v1/apps/shop").await.ok();
-    let refused = city.post("member", RESTORE, json!({ "kind": "app", "name": "shop" })).await.problem("wrong_state");
+    let refused =
+        city.post("member", RESTORE, json!({ "kind": "app", "name": "shop" })).await.problem("wrong_state");
     assert!(refused["remedy"].to_string().contains("scpctl trash restore"), "{refused}");
     assert_eq!(city.get("member", "/v1/backups?name=shop").await.ok()["items"][0]["in_trash"], true);
 }

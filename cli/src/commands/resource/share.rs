@@ -183,7 +183,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Revert { share, snapshot, force, purge, yes } => {
             let (volume, snapshot) = (share.clone(), snapshot.clone());
-            volume::run(&volume::Command::Revert { volume, snapshot, force: *force, purge: *purge, yes: *yes }, app).await
+            volume::run(
+                &volume::Command::Revert { volume, snapshot, force: *force, purge: *purge, yes: *yes },
+                app,
+            )
+            .await
         }
     }
 }

@@ -401,7 +401,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 terminal::confirm(&question, *yes)?;
             }
             let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
-            let change = VolumeChange { image, revert, force: *force, purge: *purge, ..VolumeChange::default() };
+            let change =
+                VolumeChange { image, revert, force: *force, purge: *purge, ..VolumeChange::default() };
             change_replicas(app, volume, change).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,

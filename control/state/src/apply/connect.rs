@@ -318,7 +318,11 @@ impl Change<'_> {
     /// leads to other VMs.
     pub(super) fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
         if key.kind == Kind::SecurityGroup && self.state.level >= Level::FIFTH {
-            return self.state.resources.get(&key).is_some_and(|group| self.state.owner_of_group(group).is_none());
+            return self
+                .state
+                .resources
+                .get(&key)
+                .is_some_and(|group| self.state.owner_of_group(group).is_none());
         }
         let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
         let Some(floating) = floating else { return false };

@@ -41,7 +41,9 @@ impl Effect for ControlVm {
         // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its
         // lock.
         let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
-        if !is_recovery && !matches!(self.action, VmAction::Lock | VmAction::Unlock | VmAction::AddOwnGroup(_)) {
+        if !is_recovery
+            && !matches!(self.action, VmAction::Lock | VmAction::Unlock | VmAction::AddOwnGroup(_))
+        {
             change.state.is_unlocked(vm.id)?;
         }
         change.whole(|change| match &self.action {

@@ -99,7 +99,8 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
     let Usage { vms, resources: _, images, keypairs } = state.usage_of(project);
     // The former contents of deleted volumes are purged with the trash.
     let volumes = state.trash_of(project).filter(|entry| entry.spec.kind() == Kind::Volume);
-    let images = images.saturating_sub(volumes.flat_map(|volume| state.former_contents(volume.id)).count() as u64);
+    let images =
+        images.saturating_sub(volumes.flat_map(|volume| state.former_contents(volume.id)).count() as u64);
     let connected = resource::contents(state, project);
     let empty = vms == 0 && images == 0 && keypairs == 0 && connected.is_empty();
     let parts = [counted(vms, "VM"), counted(images, "image"), counted(keypairs, "keypair")];

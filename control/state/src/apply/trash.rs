@@ -230,7 +230,8 @@ impl Change<'_> {
         let project = entry.project.expect("kinds with a trash belong to projects");
         let oldest = self.state.trash_of(project).next().map(Resource::key);
         if self.state.level < Level::FIFTH
-            && let Some(oldest) = oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
+            && let Some(oldest) =
+                oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
         {
             self.purge(oldest, PurgeReason::TooMany);
         }

@@ -79,7 +79,8 @@ impl Change<'_> {
     pub(super) fn add_own_group(&mut self, vm: &Vm, own: &OwnGroup) -> Verdict {
         let id = derived_id(vm.id.0, &format!("group added at {}", self.index));
         // The rules may be a copy of another group's, and no two groups share the id of a rule.
-        let rules_by_id = own.group.rules_by_id.values().map(|rule| (rule_id(id, rule), rule.clone())).collect();
+        let rules_by_id =
+            own.group.rules_by_id.values().map(|rule| (rule_id(id, rule), rule.clone())).collect();
         let group = SecurityGroup { rules_by_id, ..own.group.clone() };
         self.make(id, vm.spec.project, &vm.spec.name, Spec::SecurityGroup(group), Some(vm.id))?;
 

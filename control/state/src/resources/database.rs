@@ -76,7 +76,9 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     let (takes, took) = (counted(&asked), before.map(counted).unwrap_or_default());
     quota_suffices(state, draft.project, takes.minus(took))?;
     if let Some(before) = before.filter(|_| state.level >= Level::THIRD) {
-        super::beside_trash(state, |state| has_room_to_grow(state, draft.id, before.resources, asked.resources))?;
+        super::beside_trash(state, |state| {
+            has_room_to_grow(state, draft.id, before.resources, asked.resources)
+        })?;
     }
     Ok(Database { network, addresses, outside, ..asked })
 }

@@ -239,7 +239,8 @@ impl State {
 /// Runs a check of capacity, and blames the trash if the check would pass without it.
 fn beside_trash(state: &State, check: impl Fn(&State) -> Result<(), Rejection>) -> Result<(), Rejection> {
     check(state).map_err(|rejection| {
-        let is_trash_at_fault = state.level >= scp_model::Level::FIFTH && check(&state.with_trash_space()).is_ok();
+        let is_trash_at_fault =
+            state.level >= scp_model::Level::FIFTH && check(&state.with_trash_space()).is_ok();
         if is_trash_at_fault { scp_model::message::trash_holds_space().limit_reached() } else { rejection }
     })
 }

@@ -170,7 +170,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
     let lacks: Vec<String> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
-            let trash_mib = if state.level < Level::FIFTH { state.reclaimable_mib(node, replica.disk) } else { 0 };
+            let trash_mib =
+                if state.level < Level::FIFTH { state.reclaimable_mib(node, replica.disk) } else { 0 };
             let free = state.free_on(node, replica.disk) + trash_mib;
             let name = &node.profile.name;
             (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))

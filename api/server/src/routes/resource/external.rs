@@ -125,7 +125,9 @@ fn taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> String 
     let v1::PortForward { port, vm, .. } = forward_shown(state, forward);
     let vm = vm.map(|vm| vm.name).unwrap_or_default();
     let address = floating.address.map(|address| address.to_string()).unwrap_or_default();
-    format!("{port} already leads to VM {vm}; remove that forward first: scpctl floating-ip forward {address} --remove {port}")
+    format!(
+        "{port} already leads to VM {vm}; remove that forward first: scpctl floating-ip forward {address} --remove {port}"
+    )
 }
 
 /// The forwards of a floating IP after a change.

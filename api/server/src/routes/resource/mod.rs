@@ -71,9 +71,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     use scp_model::network::spec::{
         ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
     };
-    use scp_model::{
-        alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty,
-    };
+    use scp_model::{alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty};
     let router = Router::new()
         .merge(routes_of::<Network>())
         .merge(routes_of::<Subnet>())

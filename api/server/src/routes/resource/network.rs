@@ -159,7 +159,13 @@ impl Served for Router {
     }
 
     /// Refuses to disconnect a network that would stay open to the outside, because floating IPs and load balancers need no router.
-    fn is_safe_change(&self, state: &State, _: &Resource, after: &Self, body: &Self::Change) -> Result<(), Problem> {
+    fn is_safe_change(
+        &self,
+        state: &State,
+        _: &Resource,
+        after: &Self,
+        body: &Self::Change,
+    ) -> Result<(), Problem> {
         let mut leaving = self.networks.difference(&after.networks).filter(|_| !body.disconnect.is_empty());
         leaving.try_for_each(|network| is_closed(state, *network))
     }
@@ -173,7 +179,8 @@ fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
             .remedy(format!("Close that entrance first: {command} {name}"))
     };
 
-    let is_inside = |port: ResourceId| state.spec_of::<Port>(port).is_some_and(|port| port.network == network);
+    let is_inside =
+        |port: ResourceId| state.spec_of::<Port>(port).is_some_and(|port| port.network == network);
     for (resource, floating) in state.each::<FloatingIp>() {
         let forwarded = floating.forwards.iter().map(|forward| forward.port);
         if floating.port.into_iter().chain(forwarded).any(is_inside) {
@@ -183,7 +190,9 @@ fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
     for (resource, balancer) in state.each::<LoadBalancer>() {
         let members = state.balanced_vms(resource, balancer);
         let mut ports = members.iter().flat_map(|vm| state.ports_of(vm.id));
-        if matches!(balancer.front, Front::Http(_) | Front::Tcp(_)) && ports.any(|(_, port)| port.network == network) {
+        if matches!(balancer.front, Front::Http(_) | Front::Tcp(_))
+            && ports.any(|(_, port)| port.network == network)
+        {
             return Err(refusal(resource, "scpctl lb show"));
         }
     }

@@ -29,10 +29,12 @@ pub(super) async fn mounting_vms<'a>(call: &'a Call, volume: &Resource) -> Resul
     };
 
     // A guest that was powered off leaves its connection behind, so only running ones count.
-    let is_running = |vm: &&Vm| Some(vm.spec.project) == volume.project && vm.status.phase == VmPhase::Running;
+    let is_running =
+        |vm: &&Vm| Some(vm.spec.project) == volume.project && vm.status.phase == VmPhase::Running;
     let mut vms: Vec<&Vm> = state.compute.vms.values().filter(is_running).collect();
     vms.retain(|vm| !ports(vm).is_empty());
-    let answers = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.is_up() && knows(node, Level::FIFTH));
+    let answers =
+        |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.is_up() && knows(node, Level::FIFTH));
     let nodes: BTreeSet<NodeId> = vms.iter().filter_map(|vm| vm.node()).filter(answers).collect();
 
     let mut requests = Vec::new();
@@ -44,7 +46,11 @@ pub(super) async fn mounting_vms<'a>(call: &'a Call, volume: &Resource) -> Resul
     Ok(vms)
 }
 
-async fn clients_on(call: &Call, node: NodeId, request: ListShareClients) -> Result<Vec<IpAddr>, ClusterError> {
+async fn clients_on(
+    call: &Call,
+    node: NodeId,
+    request: ListShareClients,
+) -> Result<Vec<IpAddr>, ClusterError> {
     call.cluster().call(node, request, ANSWER_TIMEOUT).await?.map_err(ClusterError::refused)
 }
 
@@ -53,6 +59,9 @@ pub(super) async fn is_unmounted(call: &Call, volume: &Resource) -> Result<(), P
     let vms = mounting_vms(call, volume).await?;
     let names: Vec<&str> = vms.iter().map(|vm| vm.spec.name.as_str()).collect();
     let Some(first) = names.first() else { return Ok(()) };
-    Err(Problem::new(Code::InUse, format!("share {} is mounted in these VMs: {}", volume.name, names.join(", ")))
-        .remedy(format!("Unmount it in each guest, or stop the VM: scpctl vm stop {first} --wait")))
+    Err(Problem::new(
+        Code::InUse,
+        format!("share {} is mounted in these VMs: {}", volume.name, names.join(", ")),
+    )
+    .remedy(format!("Unmount it in each guest, or stop the VM: scpctl vm stop {first} --wait")))
 }

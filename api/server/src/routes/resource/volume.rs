@@ -71,10 +71,10 @@ impl Served for Volume {
             encryption: encryption::of_volume(state, resource.id, self),
             flattened,
             snapshots_mib: snapshots.map(|it| it.saved_mib).reduce(u64::saturating_add),
-            former_contents: state.former_contents(resource.id).last().map(|image| v1::Reference {
-                id: image.id.to_string(),
-                name: image.name.to_string(),
-            }),
+            former_contents: state
+                .former_contents(resource.id)
+                .last()
+                .map(|image| v1::Reference { id: image.id.to_string(), name: image.name.to_string() }),
             restoring: state.fill_of(resource.id).is_some() || state.is_reverting(resource.id),
         }
     }

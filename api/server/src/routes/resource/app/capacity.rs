@@ -59,7 +59,12 @@ pub(super) fn check(
     })
 }
 
-fn fits(call: &Call, state: &State, project: ProjectId, query: &CapacityQuery) -> Result<v1::AppCapacity, Problem> {
+fn fits(
+    call: &Call,
+    state: &State,
+    project: ProjectId,
+    query: &CapacityQuery,
+) -> Result<v1::AppCapacity, Problem> {
     let single_server = state.tunnel_nodes().count() == 1;
     let find = |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|it| it.id);
     let resized = query.resized_app.as_deref().map(find).transpose()?.and_then(|id| state.app(id));

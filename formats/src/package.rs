@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     Error, ErrorKind, Files, Result, Upload, Workspace, detect, path,
+    private::ReadSeek,
     read::{self, Unpacked},
     tree::{Content, Entry, FileEntry, Location, Tree},
     write,
@@ -479,5 +480,10 @@ impl Files for Package {
     fn head(&self, path: &str, bytes: u64) -> Option<Vec<u8>> {
         self.workspace.check_running().ok()?;
         self.tree.file(path)?.content.head(bytes).ok()
+    }
+
+    fn reader(&self, path: &str) -> Option<Box<dyn ReadSeek>> {
+        self.workspace.check_running().ok()?;
+        Some(Box::new(self.tree.file(path)?.content.open().ok()?))
     }
 }

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use scp_client::v1;
 use scp_model::{
     Name,
     app::{Program, Runtime},
@@ -113,6 +114,12 @@ impl Prepared {
         }
         self.check(&program)?;
         Ok(detection)
+    }
+
+    /// Whether only staff will reach the application after this push.
+    pub(crate) fn is_staff_only(&self, before: Option<&v1::App>) -> bool {
+        let change = self.stated.staff_only.clone().unwrap_or_default();
+        change.restricts_after(before.and_then(|app| app.staff_only.as_ref()))
     }
 
     /// Writes the normalised tar.zst, with the overlays.

@@ -39,7 +39,7 @@ const runs = (text) =>
 const sources = unquote(["api", "control", "drivers", "formats", "mesh", "node", "raft"].flatMap(rustIn).join(""));
 /** The code chooses their first or last words. */
 const ASSEMBLED =
-  /^(ahead of|behind) the city's|^A new push|^% of its|^is to be|^1 damaged|^it looks like|^in an LDAP|^the file is not|^the \w+ exited with/;
+  /^(ahead of|behind) the city's|^% of its|^is to be|^1 damaged|^it looks like|^in an LDAP|^the file is not|^the \w+ exited with/;
 for (const [code, text] of all)
   for (const run of runs(text))
     if (!ASSEMBLED.test(run) && !sources.includes(run)) faults.push(`${TEMPLATES}: ${code}: no code writes "${run}"`);

@@ -36,7 +36,6 @@ pub mod credential;
 pub mod errors;
 mod event_cache;
 pub(crate) mod event_visibility;
-mod exposure;
 mod faults;
 pub mod frame;
 #[cfg(fuzzing)]

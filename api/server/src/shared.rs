@@ -8,7 +8,6 @@ use tokio::sync::Semaphore;
 use crate::{
     Translation, attempts, cities,
     event_cache::EventCache,
-    exposure,
     meter::Meter,
     operations::{Runners, workflow::Handlers},
     password::{PasswordCost, Passwords},
@@ -94,7 +93,6 @@ pub struct Shared {
     pub(crate) staging: staging::Staging,
     pub(crate) runners: Runners,
     pub(crate) resumable: Sessions,
-    pub(crate) exposure: exposure::Exposure,
     pub(crate) requests: Arc<Semaphore>,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) uploads: Arc<Semaphore>,
@@ -146,7 +144,6 @@ impl Shared {
             }),
             runners: Runners::default(),
             resumable: Sessions::default(),
-            exposure: exposure::Exposure::default(),
             requests: places(options.requests_max),
             watches: places(options.watches_max),
             uploads: places(options.uploads_max),

@@ -119,10 +119,11 @@ impl Builder<'_> {
         }
         self.site(app.resource, &app.spec.site);
         let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
-            let release =
-                app.status.instances.get(&epoch).and_then(|it| app.status.releases.get(&it.release));
-            let port =
-                if release.is_some_and(|it| it.template.persistence.is_some()) { FRONT_PORT } else { PORT };
+            let instance = app.status.instances.get(&epoch);
+            let release = instance.and_then(|it| app.status.releases.get(&it.release));
+            let has_front = instance.is_some_and(|it| it.is_guarded)
+                || release.is_some_and(|it| it.template.persistence.is_some());
+            let port = if has_front { FRONT_PORT } else { PORT };
             let (namespace, address) =
                 (InstanceKey { app: id, epoch }.namespace(), (Ipv4Addr::LOCALHOST, port).into());
             Some(Backend {

@@ -2,10 +2,13 @@
 //!
 //! Applications restart one at a time, by an ordinary rollout. If that fails, the live release keeps serving with its revision,
 //! and the next window tries again. The members of a database restart in turn, and its primary by a switchover.
+//!
+//! An instance of release 0.4 is outdated too. It serves private files, so one with a web server of the platform does not
+//! wait for the window.
 
 use scp_model::{
     Command, Level,
-    app::status::ReleasePhase,
+    app::{Runtime, status::ReleasePhase},
     command::{AppStep, DatabaseStep, StepApp, StepDatabase},
     database::Database,
     sandbox::Power,
@@ -19,9 +22,15 @@ const RETRY_MS: u64 = 20 * 3_600_000;
 
 pub(crate) fn updates(round: &Round<'_>, room: usize) -> Vec<Command> {
     let state = round.state;
-    if state.level < Level::FOURTH || !state.settings.allows_updates(round.view.now) {
+    if state.level < Level::FOURTH {
         return Vec::new();
     }
+    if !state.settings.allows_updates(round.view.now) {
+        let is_urgent = |app: AppRecord<'_>| is_unguarded(round, app) && has_served_files(app);
+        let is_allowed = room > 0 && !state.settings.is_in_maintenance(round.view.now);
+        return Vec::from_iter(next_app(round, is_urgent).filter(|_| is_allowed));
+    }
+
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
         let status = state.storage.databases.get(&resource.id)?;
         let is_due = state.is_database_outdated(database, status)
@@ -30,11 +39,23 @@ pub(crate) fn updates(round: &Round<'_>, room: usize) -> Vec<Command> {
         let step = StepDatabase { database: resource.id, step: DatabaseStep::Update };
         is_due.then(|| Command::StepDatabase(Box::new(step)))
     });
-    next_app(round).into_iter().chain(databases).take(room).collect()
+    let is_outdated = |app: AppRecord<'_>| state.is_app_outdated(app) || is_unguarded(round, app);
+    next_app(round, is_outdated).into_iter().chain(databases).take(room).collect()
 }
 
-fn next_app(round: &Round<'_>) -> Option<Command> {
-    let outdated = || round.state.apps().filter(|app| round.state.is_app_outdated(*app));
+fn is_unguarded(round: &Round<'_>, app: AppRecord<'_>) -> bool {
+    let mut instances = app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
+    round.state.level >= Level::FIFTH && instances.any(|(_, instance)| !instance.is_guarded)
+}
+
+fn has_served_files(app: AppRecord<'_>) -> bool {
+    let program = &app.spec.template.program;
+    let has_apache = matches!(program.runtime, Runtime::Php | Runtime::Static) && program.command.is_none();
+    has_apache || !program.static_dirs.is_empty()
+}
+
+fn next_app(round: &Round<'_>, is_due: impl Fn(AppRecord<'_>) -> bool) -> Option<Command> {
+    let outdated = || round.state.apps().filter(|app| is_due(*app));
     let running = |app: &AppRecord<'_>| app.spec.power == Power::Running;
     if outdated().filter(running).any(|app| app.status.next.is_some()) {
         return None;

@@ -13,6 +13,7 @@
 //! | `layout` | where an instance's files are |
 //! | `network` | its namespace and card |
 //! | `bridge` | the private network of its services |
+//! | `visitors` | how a process sees each visitor's address |
 //! | `filesystem` | its disk, root directory and copy of the code |
 //! | `account` | the user that an image names |
 //! | `runtime` | the command and configuration for each runtime |
@@ -39,7 +40,7 @@
 //! - A supervisor dies or hangs, or a share's mount dies: the sandbox is killed and the instance is absent, so that the next
 //!   `ensure` starts it again. A task that had started is `Failed` instead.
 //! - The node restarts: the same, and packages are unpacked again, because they were not synced. Roots are synced.
-//! - `scpd` is upgraded: supervisors keep running the old program until their instances end.
+//! - `scpd` is upgraded: supervisors keep running the old program until their instances end. The scheduler replaces those of 0.4.
 
 mod account;
 mod bridge;
@@ -55,6 +56,7 @@ mod spool;
 mod supervisor;
 mod tool;
 mod tree;
+mod visitors;
 
 use std::io;
 

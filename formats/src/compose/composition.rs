@@ -7,7 +7,10 @@ use std::{
 };
 
 use scp_client::v1::{self, AppService};
-use scp_model::{Name, app::Runtime};
+use scp_model::{
+    Name,
+    app::{Runtime, serving::ClosedPath},
+};
 
 use super::{FILES, Project, database::Databases, mounts::PACKAGE, scalars::split_tag};
 use crate::{
@@ -36,6 +39,7 @@ pub(crate) struct Composition {
     /// Variables, keyed as `SERVICE/NAME`.
     pub env: BTreeMap<String, String>,
     pub databases: Databases,
+    pub closed_paths: Vec<ClosedPath>,
     /// Settings that are saved with the application, for later pushes.
     pub record: BTreeMap<String, String>,
     pub findings: Vec<Observation>,
@@ -96,7 +100,9 @@ impl Prepared {
         let mut project = super::read(&|file| self.project_file(file), name, options)?;
         let databases = project.replace_databases(options, before, &|path| self.has_files(path));
         let web = options.web.as_ref().or_else(|| before.filter(|_| !options.reset)?.stated.get(WEB_KEY));
+        project.is_staff_only = self.is_staff_only(before);
         project.route(web.map(String::as_str), before);
+        let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();
         record.extend(web.map(|web| (WEB_KEY.to_owned(), web.clone())));
         if project.services.is_empty() {
@@ -112,7 +118,7 @@ impl Prepared {
         self.local_files.iter().for_each(|file| self.package.omit_local(file));
         project.check_mounted(&self.package);
         self.sources.append(&mut project.sources);
-        self.composition = Some(Composition { databases, record, ..project.finish() });
+        self.composition = Some(Composition { databases, closed_paths, record, ..project.finish() });
         Ok(())
     }
 

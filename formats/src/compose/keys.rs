@@ -31,7 +31,7 @@ pub(super) const TOP: Table = &[
 ];
 
 pub(super) const SERVICE: Table = &[
-    ("labels label_file annotations attach develop stdin_open tty isolation", DOCKER_ONLY),
+    ("labels annotations attach develop stdin_open tty isolation", DOCKER_ONLY),
     ("expose", Ignored("services reach all ports of each other")),
     ("logging", Ignored("the output goes to the application's log")),
     ("pull_policy pull_refresh_after", Ignored("each push pulls the images")),

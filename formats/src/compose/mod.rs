@@ -12,6 +12,7 @@
 mod composition;
 mod database;
 mod keys;
+mod labels;
 mod mounts;
 mod ports;
 mod report;
@@ -55,6 +56,8 @@ pub struct Project {
     sources: Vec<String>,
     place: Place,
     report: Report,
+    /// Whether only staff will reach the route.
+    is_staff_only: bool,
 }
 
 #[derive(Default)]
@@ -62,6 +65,7 @@ pub struct Service {
     pub spec: AppService,
     pub env: BTreeMap<String, String>,
     pub ports: Vec<Port>,
+    labels: labels::Labels,
     place: Place,
     /// The services in `depends_on` that are not required to exist.
     optional: BTreeSet<String>,
@@ -114,7 +118,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
     }
     reader.report.remaining(top, keys::TOP);
     service::connect(&mut services, &mut reader.report);
-    Ok(Project { services, sources: reader.sources, place, report: reader.report })
+    Ok(Project { services, sources: reader.sources, place, report: reader.report, is_staff_only: false })
 }
 
 impl Project {

@@ -27,6 +27,13 @@ pub struct Port {
     place: Place,
 }
 
+impl Port {
+    /// Whether the file publishes the port at one address of the host only, as for a proxy or an SSH tunnel.
+    fn is_bound(&self) -> bool {
+        !matches!(self.address.as_str(), "" | "0.0.0.0" | "::")
+    }
+}
+
 pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
     let mut ports = Vec::new();
     for item in items(node) {
@@ -71,16 +78,13 @@ impl Project {
         };
         for (name, service) in &mut self.services {
             service.spec.http_port = chosen.as_ref().filter(|it| it.0 == *name).map(|it| it.1);
-            for Port { first, last, address, protocol, place, .. } in &service.ports {
+            for Port { first, last, protocol, place, .. } in &service.ports {
                 if service.spec.http_port != Some(*first) || protocol != "tcp" || first != last {
                     let end = if first == last { String::new() } else { format!("-{last}") };
                     let message = format!(
                         "{first}{end}/{protocol} of {name} is not published; the other services reach it"
                     );
                     self.report.note(place, message);
-                } else if !matches!(address.as_str(), "" | "0.0.0.0" | "::") {
-                    let message = format!("the address {address} is ignored, and the route serves this port");
-                    self.report.warn(place, message, "To restrict it, add --staff-network CIDR");
                 }
             }
         }
@@ -110,6 +114,29 @@ impl Project {
         if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
             candidates.retain(|it| it.0 == name);
         }
+
+        let is_public = |(name, port): &(&String, &Port)| {
+            !port.is_bound()
+                || earlier.is_some_and(|(routed, it)| routed == *name && it.http_port == Some(port.first))
+        };
+        if candidates.iter().any(is_public) {
+            candidates.retain(is_public);
+        } else if let Some((name, port)) =
+            candidates.first().filter(|_| !self.is_staff_only && earlier.is_none())
+        {
+            let (address, first) = (&port.address, port.first);
+            let remedy =
+                format!("To publish it, add --web {name}:{first}. To restrict it, add --staff-network CIDR");
+            self.report.warn(
+                &port.place,
+                format!("this port is bound to {address}, and gets no route"),
+                &remedy,
+            );
+            return None;
+        } else if !self.is_staff_only {
+            candidates.clear();
+        }
+
         if candidates.iter().any(|it| it.1.published == "80") {
             candidates.retain(|it| it.1.published == "80");
         }

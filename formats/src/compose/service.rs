@@ -33,6 +33,7 @@ impl Reader<'_> {
         }
         let mounts = self.mounts(&mut keys);
         let aliases = self.aliases(name, &mut keys);
+        let labels = self.labels(&mut keys);
         let report = &mut self.report;
         let spec = AppService {
             image: image(&place, &mut keys, report),
@@ -52,7 +53,7 @@ impl Reader<'_> {
             ..AppService::default()
         };
         let ports = super::ports::read(keys.remove("ports"), report);
-        let mut service = Service { spec, env, ports, place, ..Service::default() };
+        let mut service = Service { spec, env, ports, labels, place, ..Service::default() };
         dependencies(&mut keys, &mut service, report);
         for item in items(keys.remove("cap_add")) {
             let name = item.text().unwrap_or_default().to_uppercase();

@@ -200,7 +200,7 @@ impl Node {
                     ("extra_hosts", Value::Map(hosts)) => {
                         Value::List(hosts.into_iter().flat_map(|it| Self::host_items(&it.0, it.1)).collect())
                     }
-                    ("environment" | "depends_on" | "networks", Value::List(items))
+                    ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
                         if items.iter().all(|it| it.text().is_some()) =>
                     {
                         Value::Map(items.iter().map(Self::entry).collect())

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
 
-use scp_client::v1::ComposeOptions;
+use scp_client::v1::{ComposeOptions, StaffOnly};
 use scp_model::{
     Name,
     app::{HealthKind, Program, Runtime},
@@ -51,6 +51,8 @@ pub struct Settings {
     pub workers: BTreeMap<String, String>,
     /// Compose options, which only flags can state.
     pub compose: ComposeOptions,
+    /// The push's change of the staff rule, which only flags can state.
+    pub staff_only: Option<StaffOnly>,
 }
 
 /// A runtime with an optional version: `php`, or `php7.4`, which selects the root file system of that name.
@@ -132,6 +134,7 @@ impl Settings {
             routes: self.routes.or(lower.routes),
             workers: merged(self.workers, lower.workers),
             compose: if self.compose == ComposeOptions::default() { lower.compose } else { self.compose },
+            staff_only: self.staff_only.or(lower.staff_only),
         }
     }
 

@@ -20,15 +20,12 @@ const IN_BUILD: &str = "Set build in scp.toml to run it";
 const PACKAGES: &str = "List the Debian packages that it needs under packages in scp.toml";
 const PHP_INI: &str = "Put its settings under [php] in scp.toml";
 const OTHER: &str = "Put what the application needs of it into scp.toml";
+/// The configuration of other web servers, from which only [restrictions](crate::restrictions) are taken.
+const SERVER_FILES: [&str; 6] =
+    ["nginx.conf", "nginx/conf", "httpd.conf", "static.json", ".bp-config/httpd", ".bp-config/nginx"];
 /// Buildpack files and directories in the package's root that are ignored here, each with its replacement.
-const IGNORED: [(&str, &str); 22] = [
-    ("nginx.conf", RULES),
-    ("nginx/conf", RULES),
-    ("httpd.conf", RULES),
+const IGNORED: [(&str, &str); 16] = [
     ("mime.types", "Use AddType in .htaccess"),
-    ("static.json", RULES),
-    (".bp-config/httpd", RULES),
-    (".bp-config/nginx", RULES),
     (".bp-config/php", PHP_INI),
     (".user.ini", PHP_INI),
     (".extensions", IN_BUILD),
@@ -68,8 +65,16 @@ pub(super) fn inspect(
         found.note(Topic::Static, LOGIN_FILE, "every request needs one of its logins");
     }
     staticfile(index, has_apache.then_some(runtime), found);
+    let find = |name| index.first_of(&[name]).or_else(|| index.below(name).next());
+    for name in SERVER_FILES {
+        if let Some(file) = find(name) {
+            let reason =
+                format!("{name} is read only for its restrictions. Write its other rules into .htaccess");
+            found.note(Topic::Warning, file, reason);
+        }
+    }
     for (name, remedy) in IGNORED {
-        if let Some(file) = index.first_of(&[name]).or_else(|| index.below(name).next()) {
+        if let Some(file) = find(name) {
             found.note(Topic::Warning, file, format!("{name} has no effect here. {remedy}"));
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use regex::Regex;
 
 use super::Files;
-use crate::path;
+use crate::{path, private::ReadSeek};
 
 /// Directories that hold third-party code, or code that does not run in production.
 const FOREIGN: [&str; 20] = [
@@ -66,11 +66,8 @@ impl<'a> Index<'a> {
         self.source.read(file).unwrap_or_default()
     }
 
-    /// The first bytes of a file.
-    pub fn head(&self, file: &str, bytes: u64) -> Vec<u8> {
-        let mut head = self.source.head(file, bytes).unwrap_or_default();
-        head.truncate(bytes as usize);
-        head
+    pub fn reader(&self, file: &str) -> Option<Box<dyn ReadSeek>> {
+        self.source.reader(file)
     }
 
     /// Returns a file's text, or an empty string if it is missing.

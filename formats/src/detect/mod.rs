@@ -13,15 +13,19 @@ pub(crate) mod python;
 pub(crate) mod requirement;
 mod ruby;
 mod runtime;
-mod shared;
+pub(crate) mod shared;
 pub(crate) mod source;
 
-use std::fmt;
+use std::{fmt, io::Cursor};
 
 use scp_model::app::{Program, Runtime, serving::Serving};
 
 use self::index::Index;
-use crate::{Error, Kind, Result, Settings};
+use crate::{
+    Error, Kind, Result, Settings,
+    private::ReadSeek,
+    restrictions::{Restriction, Scope},
+};
 
 /// The files of a package.
 pub trait Files {
@@ -32,6 +36,10 @@ pub trait Files {
     /// Like `read`, when only the first bytes of the file are needed.
     fn head(&self, path: &str, _bytes: u64) -> Option<Vec<u8>> {
         self.read(path)
+    }
+    /// Opens a file, to read all of it.
+    fn reader(&self, path: &str) -> Option<Box<dyn ReadSeek>> {
+        Some(Box::new(Cursor::new(self.read(path)?)))
     }
 }
 
@@ -45,6 +53,7 @@ pub struct Detection {
     /// The detected rules for serving files. They exclude the user's exceptions (`allow_private`), which are
     /// part of the settings.
     pub serving: Serving,
+    pub(crate) restrictions: Vec<Restriction>,
     pub(crate) php: php::version::Versions,
     pub(crate) requirement: Option<requirement::Requirement>,
 }
@@ -89,6 +98,13 @@ impl Detection {
     pub fn program(&self, stated: &Settings) -> Program {
         let serving = Some(self.serving.clone());
         let mut program = Program { needs_build: self.needs_build, serving, ..Program::default() };
+        for restriction in &self.restrictions {
+            if let Scope::Path { closed, .. } = &restriction.scope
+                && !program.closed_paths.contains(closed)
+            {
+                program.closed_paths.push(closed.clone());
+            }
+        }
         self.settings_under(stated).apply(&mut program);
         program
     }
@@ -147,7 +163,9 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
     }
     found.requirement = requirement::find(&index, runtime);
     buildpack::inspect(&index, runtime, stated, &mut found)?;
-    private::inspect(&index, &found.program(stated), &mut found)?;
+    let program = found.program(stated);
+    private::inspect(&index, &program, &mut found)?;
+    private::read_restrictions(&index, &program, &mut found);
     Ok(found)
 }
 

@@ -1,4 +1,4 @@
-//! The private files in the directories that a web server of the platform serves.
+//! The private files in the directories that a web server of the platform serves, and the paths that are closed.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,11 @@ use scp_model::app::{
     serving::{Private, Serving},
 };
 
-use super::{Detection, Topic, index::Index};
+use super::{Detection, Finding, Topic, index::Index};
 use crate::{
     Error, Result, path,
-    private::{HEAD_BYTES, is_worth_naming, served_directories, when_served},
+    private::{self, is_in_library, is_public_format, is_script, is_worth_naming, served_directories},
+    restrictions::{self, Restriction, Scope},
 };
 
 /// The number of file names that a finding lists for each kind of private file.
@@ -28,11 +29,14 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     let mut by_kind: BTreeMap<Private, Vec<&str>> = BTreeMap::new();
     for file in index.files.iter().filter(|file| !serving.allows(file)) {
         let is_internal = is_war && ["WEB-INF", "META-INF"].iter().any(|it| path::is_within(file, it));
-        let head = || index.head(file, HEAD_BYTES);
-        let Some((kind, is_by_name)) = when_served(&directories, file, head).filter(|_| !is_internal) else {
+        let around = directories.iter().filter(|directory| path::is_within(file, directory));
+        let Some(directory) = around.max_by_key(|directory| directory.len()).filter(|_| !is_internal) else {
             continue;
         };
-        if !is_by_name {
+        let by_name = Private::by_name(file[directory.len()..].trim_start_matches('/'));
+        let Some(kind) = by_name.or_else(|| by_content(index, program, file)) else { continue };
+        // An `.htaccess` may have a script run, so only the server can decide about that.
+        if by_name.is_none() && (kind != Private::Script || is_war) {
             found.serving.denied.insert(file.clone());
         }
         if is_worth_naming(file) {
@@ -41,7 +45,7 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     }
     if let Some(last) = found.serving.denied.last().filter(|_| found.serving.denied.len() > DENIED_MAX) {
         return Err(Error::detection(format!(
-            "more than {DENIED_MAX} dumps, databases or keys with ordinary names would be served, such as {last:?}. \
+            "more than {DENIED_MAX} dumps, archives or keys with ordinary names would be served, such as {last:?}. \
              Remove them from the package, or allow their directory with --allow-private"
         )));
     }
@@ -59,4 +63,31 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
         found.note(Topic::Private, files[0], reason);
     }
     Ok(())
+}
+
+fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Private> {
+    let is_run = match program.runtime {
+        Runtime::Php => ["php", "phtml"].contains(&&*path::extension(file)),
+        Runtime::Java => ["jsp", "jspx"].contains(&&*path::extension(file)),
+        Runtime::Static | Runtime::Python | Runtime::Node | Runtime::Ruby | Runtime::Oci => false,
+    };
+    match () {
+        () if is_run || is_in_library(file) || is_public_format(file) => None,
+        () if is_script(file) => Some(Private::Script),
+        () => private::inspect(file, &mut *index.reader(file)?).ok()?,
+    }
+}
+
+/// Reads and reports the access rules of the package's former web server.
+pub(super) fn read_restrictions(index: &Index<'_>, program: &Program, found: &mut Detection) {
+    found.restrictions = restrictions::find(&index.files, &|file| index.text(file), &program.document_root);
+    found.findings.extend(found.restrictions.iter().map(Restriction::finding));
+}
+
+impl Restriction {
+    pub(crate) fn finding(&self) -> Finding {
+        let topic = if matches!(self.scope, Scope::Path { .. }) { Topic::Private } else { Topic::Warning };
+        let (message, remedy) = self.scope.consequence();
+        Finding { line: self.line, ..Finding::new(topic, &self.file, format!("{message}. {remedy}")) }
+    }
 }

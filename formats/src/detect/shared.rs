@@ -113,6 +113,12 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
     found.settings.shared = Some(shared).filter(|shared| !shared.is_empty());
 }
 
+/// The directories whose names suggest that the application writes to them.
+pub(crate) fn usual_directories(index: &Index<'_>) -> Vec<String> {
+    let written = index.directories.iter().filter_map(|directory| by_name(index, directory));
+    written.map(|candidate| candidate.directory).collect()
+}
+
 fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
     let name = path::file_name(directory).to_lowercase();
     let is_empty = || index.below(directory).all(|file| is_placeholder(index, file));
@@ -146,7 +152,7 @@ fn is_placeholder(index: &Index<'_>, file: &str) -> bool {
     }
 }
 
-fn code_in<'a>(index: &'a Index<'_>, directory: &str) -> Option<&'a str> {
+pub(crate) fn code_in<'a>(index: &'a Index<'_>, directory: &str) -> Option<&'a str> {
     index
         .below(directory)
         .find(|file| CODE.contains(&&*path::extension(file)) && !is_placeholder(index, file))

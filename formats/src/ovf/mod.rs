@@ -13,7 +13,7 @@ mod error;
 pub mod manifest;
 pub mod package;
 pub mod vmdk;
-mod xml;
+pub(crate) mod xml;
 
 use unicode_normalization::UnicodeNormalization;
 

@@ -51,7 +51,8 @@ impl Plan {
         if all.services.values().all(|it| it.http_port.is_none()) {
             settings.health = Some(HealthKind::Process);
         }
-        let mut program = Program { needs_build: true, ..Program::default() };
+        let mut program =
+            Program { needs_build: true, closed_paths: all.closed_paths.clone(), ..Program::default() };
         settings.apply(&mut program);
         let (services, database_hosts) = (all.services.clone(), all.databases.hosts.clone());
         let program = v1::AppProgram { services, database_hosts, ..v1::AppProgram::from(&program) };

@@ -26,8 +26,10 @@ pub use self::{
     version::check_runtime,
 };
 use crate::{
-    Error, Finding, Instances, Prepared, Result, Settings, compose::is_composed,
+    Error, Finding, Instances, Prepared, Result, Settings,
+    compose::is_composed,
     detect::requirement::Requirement,
+    restrictions::{Restriction, Scope},
 };
 
 pub const NEEDS_PERSISTENCE: &str =
@@ -76,6 +78,7 @@ impl Plan {
         let mut earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
         earlier.retain_recorded(|key| !record.is_dropped(key));
         let (found, stated) = (prepared.detect(&earlier)?, prepared.stated.clone().over(earlier));
+        check_restrictions(&found.restrictions, prepared, before)?;
         let overlays = stated.overlays.keys().cloned().collect();
         let program = found.program(&stated);
         let serving = program.serving.clone().unwrap_or_default().into();
@@ -222,6 +225,16 @@ impl Plan {
             ..AppChange::default()
         }
     }
+}
+
+/// Refuses a package whose former web server restricted something that would be public here.
+fn check_restrictions(all: &[Restriction], prepared: &Prepared, before: Option<&v1::App>) -> Result<()> {
+    let is_lost = |restriction: &&Restriction| match restriction.scope {
+        Scope::Path { .. } => false,
+        Scope::Site => !prepared.is_staff_only(before),
+        Scope::Unknown => true,
+    };
+    all.iter().find(is_lost).map_or(Ok(()), |lost| Err(Error::settings(lost.finding().to_string())))
 }
 
 /// Converts the minimum and maximum number of instances for the API. A count above 255 becomes 255, which the

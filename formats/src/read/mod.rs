@@ -16,7 +16,6 @@ use std::{
     sync::Arc,
 };
 
-pub(crate) use self::tar::visit_stored;
 use crate::{
     Error, Limits, Result, Workspace, path,
     tree::{Content, Entry, FileEntry, Location, Tree},

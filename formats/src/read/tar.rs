@@ -20,9 +20,6 @@ const HEADER_BYTES_MAX: u64 = 1 << 20;
 /// Size limit for the padding after the last entry.
 const TRAILER_BYTES_MAX: u64 = 64 << 20;
 
-/// Maximum unpacked size of a stored package. No server unpacks more.
-const STORED_BYTES_MAX: u64 = 5 << 30;
-
 /// Detects tar by the first header's checksum, since the oldest format has no magic number. An empty archive
 /// is all zeros.
 pub(super) fn is_tar(head: &[u8]) -> bool {
@@ -33,26 +30,6 @@ pub(super) fn is_tar(head: &[u8]) -> bool {
     let stored = header.cksum().ok();
     header.set_cksum();
     stored == header.cksum().ok() || head[257..].starts_with(b"ustar") || head.iter().all(|byte| *byte == 0)
-}
-
-/// Calls `visit` with each file of a package in the form that servers store, and retains nothing.
-pub(crate) fn visit_stored(reader: impl Read, mut visit: impl FnMut(&str, &mut dyn Read)) -> Result<()> {
-    let damaged = |error| Error::damaged("on the server", error);
-    let allowance = Rc::new(Cell::new(HEADER_BYTES_MAX));
-    let inner = zstd::Decoder::new(reader).map_err(damaged)?.take(STORED_BYTES_MAX);
-    let mut archive = tar::Archive::new(Metered { inner, allowance: allowance.clone() });
-    for entry in archive.entries().map_err(damaged)? {
-        let mut entry = entry.map_err(damaged)?;
-        allowance.set(u64::MAX);
-        if entry.header().entry_type().is_file()
-            && let Ok(name) = path::normalise(&path::from_bytes(&entry.path_bytes()))
-        {
-            visit(&name, &mut entry);
-        }
-        io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
-        allowance.set(HEADER_BYTES_MAX);
-    }
-    Ok(())
 }
 
 pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {

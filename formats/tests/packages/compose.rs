@@ -25,13 +25,19 @@ rm -f options
 "#;
 
 /// Runs the scripts separated by ` => `, each followed by a push. The file `options` has that push's options, as JSON.
+/// The file `staff` gives it a staff rule.
 fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None::<v1::App>, String::new());
     for script in scripts.split(" => ") {
         scratch.run(&format!("{FUNCTIONS}{script}"));
         let options = fs::read_to_string(scratch.path("options")).unwrap_or_else(|_| "{}".into());
-        let flags =
-            Settings { compose: serde_json::from_str(&options).expect("it is JSON"), ..Settings::default() };
+        let staff = v1::StaffOnly { groups: Some(vec!["clerks".into()]), networks: None };
+        let staff_only = scratch.path("staff").exists().then_some(staff);
+        let flags = Settings {
+            compose: serde_json::from_str(&options).expect("it is JSON"),
+            staff_only,
+            ..Settings::default()
+        };
         let path = ["p/compose.yaml", "p"].map(|it| scratch.path(it)).into_iter().find(|it| it.exists());
         let prepared = prepare(&Request { path, flags, ..Request::default() })
             .and_then(|it| it.with_compose(app.as_ref()));
@@ -81,6 +87,35 @@ fn every_key_is_obeyed_or_reported_with_its_line() {
         (r#"web; db b x 'profiles: [x]'; put options '{"profiles": ["x"]}' => :"#, "error & --profile x"),
     ];
     check(&rows, last_push);
+}
+
+#[test]
+fn what_a_host_address_or_a_proxy_restricted_stays_restricted() {
+    const BOUND: &str = "put p/compose.yaml 'services: {web: {image: w, ports: [\"127.0.0.1:8080:80\"]}}'";
+    const ROUTER: &str = "traefik.http.routers.a";
+    let rows = [
+        (BOUND.to_owned(), "!http_port:80 & bound to 127.0.0.1 & --web web:80"),
+        (format!("{BOUND}; put options '{{\"web\": \"web:80\"}}'"), "http_port:80"),
+        (format!("{BOUND}; touch staff"), "http_port:80"),
+        (format!("web => {BOUND}"), "http_port:80"),
+        ("web; db admin x 'ports: [\"[::1]:80:81\"]'".to_owned(), "http_port:80 & !http_port:81"),
+        (
+            format!(
+                "web 'labels:\n  - {ROUTER}.rule=Host(`a`) && PathPrefix(`/admin`)\n  - {ROUTER}.middlewares=staff@file'"
+            ),
+            "patterns:[^/admin] & :7: labels: this rule restricts /admin",
+        ),
+        (
+            format!("web 'labels: {{{ROUTER}.middlewares: m, traefik.http.middlewares.m.compress: true}}'"),
+            "!closed_paths & !error",
+        ),
+        (
+            format!("web 'labels: [{ROUTER}.middlewares=m, traefik.http.middlewares.m.basicauth.users=a]'"),
+            "error & whole site",
+        ),
+        ("web 'labels: [caddy.basicauth=a]'; touch staff".to_owned(), "http_port:80"),
+    ];
+    check(&rows.each_ref().map(|(script, expected)| (script.as_str(), *expected)), last_push);
 }
 
 #[test]

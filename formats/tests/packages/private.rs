@@ -1,7 +1,11 @@
 //! Private files: which are named, which are denied by their content, and which are left out.
 
 use scp_model::app::{Program, Runtime};
-use scp_package::{Request, exposed_in_archive, prepare, push::Plan};
+use scp_package::{
+    Privacy, Request, prepare,
+    push::Plan,
+    restrictions::{ClosedPaths, unused_paths},
+};
 
 use crate::support::{Scratch, check, listing, written};
 
@@ -63,13 +67,172 @@ fn the_imported_dump_is_left_out() {
 }
 
 #[test]
-fn a_stored_package_shows_what_a_release_without_rules_exposes() {
-    let scratch = Scratch::new(
-        "site p/web; put p/a.sql x; cd p/web; put a.ini x; put z.sql x; put old.txt '-- MySQL dump'; put .env x; put .pgpass x",
-    );
-    let archive = written(&scratch.open().unwrap());
-    let program = Program { runtime: Runtime::Php, document_root: "web".into(), ..Program::default() };
-    let exposed = exposed_in_archive(&archive[..], &program).unwrap();
-    assert_eq!(exposed, ["web/old.txt", "web/z.sql", "web/.pgpass", "web/a.ini"]);
-    assert!(exposed_in_archive(&archive[..archive.len() / 2], &program).is_err());
+fn archives_scripts_and_settings_are_private_by_their_content() {
+    let rows = [
+        (
+            "site p; site s; zip -qr p/a.zip s; tar cJf p/b.txz s",
+            "denied: [a.zip, b.txz] & an archive with code",
+        ),
+        ("site p; put s/a.txt '-- MySQL dump'; zip -qr s.zip s; tar czf p/a.tgz s.zip", "denied: [a.tgz]"),
+        (
+            "site p; site s; zip -qrP tulip p/a.zip s; gzip <s/index.php >p/b.php.gz",
+            "denied: [a.zip, b.php.gz]",
+        ),
+        (
+            "site p; for n in a.pdf a.csv a.js .DS_Store Thumbs.db; do put s/$n x; done; zip -qr p/a.zip s; tar czf p/a.tgz s",
+            "denied: [] & !is not served",
+        ),
+        (r"site p; put p/a.rar 'Rar!\032'", "denied: [a.rar] & cannot be checked"),
+        (
+            "site p; put p/old.php5 x; put p/cgi-bin/form '#!/bin/perl'",
+            "cgi-bin/form: it looks like a script & nor is old.php5",
+        ),
+        (
+            r#"site p; put p/a.json '{"db_pass": "tulip"}'; put p/b.json '{"password": ""}'"#,
+            "denied: [a.json] & a password",
+        ),
+    ];
+    check(&rows, outcome);
+}
+
+/// Lists the paths that a push closes, and those that a release of 0.4 loses.
+fn closed(script: &str) -> String {
+    const PATHS: &str = "/index.php /private/a.csv /private/a.php /private/a.css /PRIVATE/a.csv /admin /admin/a \
+        /.git/HEAD /.well-known/a /up/a.php /up/a.png";
+    let scratch = Scratch::new(&format!("site p; {script}"));
+    let plan = prepare(&Request { path: Some(scratch.path("p")), ..Request::default() })
+        .and_then(|it| Plan::new(&it, None));
+    let list = |paths: &[_]| {
+        let paths = ClosedPaths::new(paths).unwrap();
+        PATHS.split_whitespace().filter(|path| paths.contains(path)).collect::<Vec<_>>().join(" ")
+    };
+    match plan {
+        Ok(plan) => {
+            let program = Program::try_from(&plan.program).unwrap();
+            format!(
+                "push: {}; running: {};",
+                list(&program.closed_paths),
+                list(&unused_paths(&scratch.path("p"), ""))
+            )
+        }
+        Err(error) => format!("error: {error}"),
+    }
+}
+
+#[test]
+fn what_the_former_server_restricted_is_closed_or_refused() {
+    let rows = [
+        (
+            r"put p/nginx.conf 'server { listen {{port}}; location /private/ { deny all; } # location /up { deny all; }
+              location ~ \\.php$ { if (!-f $a) { return 404; } } location /admin { allow 10.0.0.0/8; deny all; } }'",
+            "push: /private/a.csv /private/a.php /private/a.css /admin /admin/a; running: /private/a.csv /private/a.css;",
+        ),
+        (
+            r"put p/docker/nginx/a.conf 'location ~ /\\.(?!well-known).* { deny all; } location /up { location ~* \\.PHP$ { return 403; } }'",
+            "push: /.git/HEAD /up/a.php;",
+        ),
+        (
+            r"put p/nginx.conf 'location = /index.php { } location ~ \\.php$ { internal; }
+              location /private { auth_basic a; location ~ \\.css$ { auth_basic off; } }'",
+            "push: /private/a.csv /private/a.php /up/a.php;",
+        ),
+        (
+            "put p/nginx.conf 'server { location / { return 404; } } server { location / { root a; } }'",
+            "push: ;",
+        ),
+        (
+            r"put p/nginx.conf 'http { server {\n auth_basic staff; } }'",
+            "error: nginx.conf:2: & --staff-group",
+        ),
+        ("put p/nginx.conf 'location ~ (?<=a)b { deny all; }'", "error & cannot be determined"),
+        (
+            r#"put p/private/Web.config '<configuration><system.web><authorization><deny users="*"/></authorization></system.web></configuration>'"#,
+            "push: /private/a.csv /private/a.php /private/a.css /PRIVATE/a.csv; running: /private/a.csv",
+        ),
+        (
+            r#"put p/web.config '<configuration><location path="admin"><ipSecurity allowUnlisted="false"/></location>
+               <hiddenSegments><add segment=".git"/></hiddenSegments><rule><match url="^up/.*php$"/><action type="AbortRequest"/></rule></configuration>'"#,
+            "push: /admin /admin/a /.git/HEAD /up/a.php; running: /.git/HEAD;",
+        ),
+        ("put p/web.config '<configuration><authorization>'", "error & cannot be determined"),
+        (
+            r"put p/httpd.conf 'DocumentRoot /srv\n<Directory />\nRequire all denied\n</Directory>\n<Directory /srv/up>\n<Files *.php>\nDeny from all\n</Files>\n</Directory>\n<Location /admin>\nRequire ip 10\n</Location>'",
+            "push: /admin /admin/a /up/a.php; running: ;",
+        ),
+    ];
+    check(&rows, closed);
+}
+
+#[test]
+fn a_published_package_has_no_upload_and_no_password() {
+    let published = |script: &str| {
+        let scratch = Scratch::new(&format!("site p; {script}"));
+        let mut package = scratch.open().unwrap();
+        let privacy = Privacy {
+            program: Program { runtime: Runtime::Php, ..Program::default() },
+            written: vec!["anexos/new.pdf".into(), "state.txt".into()],
+            ..Privacy::default()
+        };
+        let omitted = package.remove_private(&privacy);
+        omitted.map_or_else(|error| format!("error: {error}"), |_| listing(&written(&package)))
+    };
+    let rows = [
+        (
+            "put p/uploads/passport.pdf x; put p/uploads/.htaccess x; put p/help/a.pdf x",
+            "!passport & .htaccess & help/a.pdf",
+        ),
+        ("put p/uploads/2024/passport.pdf x; put p/uploads/thumb.php '<?php $a;'", "!passport & thumb.php"),
+        (
+            "put p/anexos/old/a.dat x; put p/list.csv x; put p/img/logo.png x",
+            "!a.dat & !list.csv & logo.png & index.php",
+        ),
+        ("put p/inner/.htaccess 'Deny from all'; put p/inner/a.csv x; put p/inner/a.tpl x", "!a.csv & a.tpl"),
+        (
+            "site s; zip -qr p/a.zip s; put p/a.log x; put p/a.php.bak x; put p/a.sql 'INSERT INTO a'; put p/b.sql 'CREATE TABLE a'",
+            "!a.zip & !a.log & !a.php.bak & !a.sql & b.sql",
+        ),
+        (
+            r#"put p/config.php '<?php $pw = "tulip";'; put p/a.ini 'password = tulip'"#,
+            "error & a.ini, config.php & !tulip",
+        ),
+    ];
+    check(&rows, published);
+}
+
+#[test]
+fn passwords_are_told_from_labels_and_placeholders() {
+    let passwords = [
+        ("a.php", "define('DB_PASSWORD', 'two words');"),
+        ("a.php", "$smtp_pass = \"tulip\";"),
+        ("a.php", "$config['db']['password'] = '$ecr3t!';"),
+        ("a.php", "new mysqli($host, 'root', 'hard-coded', 'town')"),
+        ("a.php", "if ($_POST['pw'] === 'tulip')"),
+        ("a.php", "getenv('DB_PASS') ?: 'tulip'"),
+        ("a.py", "SECRET_KEY = 'k3y'"),
+        ("a.js", "connect('postgres://ana:tulip@db/town')"),
+        ("a.json", r#"{"mail": {"password": "Tulip"}}"#),
+        ("a.xml", r#"<add connectionString="Server=a;Password=tulip;"/>"#),
+        ("a.xml", "<password><![CDATA[tulip]]></password>"),
+        ("a.yml", "db:\n  password: tulip\n"),
+        ("a.sh", "mysqldump -u root -ptulip town"),
+    ];
+    let others = [
+        ("a.php", "define('DB_PASSWORD', '');"),
+        ("a.php", "$password = $_POST['password']; $a = ['password' => 'Password', 'user'];"),
+        ("a.php", "$sql = \"WHERE password = '$password'\"; $url = '?password=' . $password;"),
+        ("a.py", "connect(user=user, password=password)"),
+        ("a.html", r#"<input type="password" name="password">"#),
+        ("a.json", r#"{"password": "Your password", "resetPassword": "reset", "pwd": {"type": "string"}}"#),
+        ("i18n/fi.json", r#"{"password": "Salasana"}"#),
+        ("a.yml", "password: ${DB_PASSWORD}\nsecret: '%env(SECRET)%'\n"),
+        ("a.sh", "mysqldump -p\"$DB_PASSWORD\" --port=3306 --set-gtid-purged=OFF town"),
+    ];
+
+    let is_refused = |(name, text): &&(&str, &str)| {
+        let scratch = Scratch::new("site p; mkdir p/i18n");
+        std::fs::write(scratch.path("p").join(name), text).unwrap();
+        scratch.open().unwrap().remove_private(&Privacy::default()).is_err()
+    };
+    assert_eq!(passwords.iter().find(|case| !is_refused(case)), None);
+    assert_eq!(others.iter().find(is_refused), None);
 }

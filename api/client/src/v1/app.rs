@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub use super::app_program::{AppProgram, AppServing};
+pub use super::app_program::{AppClosedPath, AppProgram, AppServing};
 use super::{AppOrigin, AppOriginSet, AppServiceStatus, Reference, StaffOnly, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::app::{HealthCheck, HealthKind, Program, Runtime, service::Service, serving::Serving};
+use scp_model::app::{
+    HealthCheck, HealthKind, Program, Runtime,
+    service::Service,
+    serving::{ClosedPath, Serving},
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -39,6 +43,31 @@ pub struct AppProgram {
     /// The host names at which services with images reach the bound databases.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub database_hosts: Vec<String>,
+    /// The URL paths that no visitor may request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub closed_paths: Vec<AppClosedPath>,
+}
+
+/// URL paths that answer 403. The patterns are regular expressions, which are searched in the decoded path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppClosedPath {
+    /// A path is closed if all of these match.
+    pub patterns: Vec<String>,
+    /// A path that matches this stays open.
+    pub except: Option<String>,
+}
+
+impl From<ClosedPath> for AppClosedPath {
+    fn from(path: ClosedPath) -> Self {
+        Self { patterns: path.patterns, except: path.except }
+    }
+}
+
+impl From<AppClosedPath> for ClosedPath {
+    fn from(path: AppClosedPath) -> Self {
+        Self { patterns: path.patterns, except: path.except }
+    }
 }
 
 impl From<&Program> for AppProgram {
@@ -67,6 +96,7 @@ impl From<&Program> for AppProgram {
             services: it.services.into_iter().map(|(name, it)| (name.to_string(), it.into())).collect(),
             database_hosts: it.database_hosts.iter().map(ToString::to_string).collect(),
             overlays: it.overlays.into_iter().collect(),
+            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -109,6 +139,7 @@ impl TryFrom<&AppProgram> for Program {
             php_settings: it.php_settings,
             has_inner_tls: it.inner_tls,
             overlays: it.overlays.into_iter().collect(),
+            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
             health: HealthCheck {
                 kind,
                 timeout_s: it.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
@@ -118,8 +149,8 @@ impl TryFrom<&AppProgram> for Program {
     }
 }
 
-/// How the platform's web servers serve an application's files. They deny dumps, databases, keys, backups, configuration, logs
-/// and dot files. Paths are relative to the package.
+/// How the platform's web servers serve an application's files. They deny dumps, databases, keys, backups, configuration, logs,
+/// dot files, scripts that nothing runs, and archives with any of these. Paths are relative to the package.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct AppServing {

@@ -59,6 +59,15 @@ pub struct StaffOnly {
     pub networks: Option<Vec<String>>,
 }
 
+impl StaffOnly {
+    /// Whether a site with the rule `before` is restricted to staff after this change.
+    pub fn restricts_after(&self, before: Option<&Self>) -> bool {
+        let groups = self.groups.as_ref().or(before.and_then(|rule| rule.groups.as_ref()));
+        let networks = self.networks.as_ref().or(before.and_then(|rule| rule.networks.as_ref()));
+        groups.into_iter().chain(networks).flatten().any(|entry| !entry.is_empty())
+    }
+}
+
 /// How members are checked. In a change, absent fields stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]

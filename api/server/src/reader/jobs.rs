@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use data_encoding::BASE64;
-use scp_model::{Name, app::Program};
+use scp_model::Name;
 use scp_package::{
-    Settings, Upload, Workspace, exposed_in_archive,
+    Settings, Upload, Workspace,
     ovf::{descriptor, manifest},
     prepare_upload,
     push::Plan,
@@ -23,8 +23,6 @@ pub(crate) enum Job {
     Pack { file_name: String, flags: Box<Settings>, before: Option<Box<v1::App>>, dump: Option<String> },
     /// Extracts the dump at `path` from the input, and returns its size.
     ExtractDump { file_name: String, flags: Box<Settings>, path: String },
-    /// Returns the private files that a stored package would serve to the public.
-    FindExposed { program: Box<Program> },
     /// Returns the [`v1::OvfContents`].
     ReadDescriptor(v1::OvfRead),
 }
@@ -95,7 +93,6 @@ impl Job {
                     prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
                 json(&io::copy(&mut prepared.package.take_dump(&path)?, &mut output.ok_or_else(missing)?)?)
             }
-            Self::FindExposed { program } => json(&exposed_in_archive(input?, &program)?),
             Self::ReadDescriptor(read) => json(&read_descriptor(&read).map_err(Failure::Content)?),
         }
     }

@@ -11,7 +11,6 @@ use crate::{
     authorize::{Action, Scope},
     call::{Answer, Call, consistency},
     city_status::{Audience, Reading, status},
-    exposure,
     v1::{self, AGE_MS, CONSISTENCY, Problem},
     view,
 };
@@ -45,9 +44,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
         all.filter(|project| call.allowed(Action::VmRead, Scope::Project(*project))).collect()
     });
     let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
-    let (mut status, exposed) =
-        futures::join!(status(call.cluster(), &call.state, reading, audience), exposed(&call));
-    status.warnings.extend(exposed);
+    let mut status = status(call.cluster(), &call.state, reading, audience).await;
     if !nodes_shown {
         status.nodes.clear();
         let is_own = |project: Option<_>| {
@@ -62,13 +59,4 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let answer = call.ok(&status)?;
     debug_assert!(answer.headers().contains_key(AGE_MS), "an answer says how old it is");
     Ok(answer)
-}
-
-/// Warns of applications that serve private files: all of them for a caller who sees nodes, and otherwise the
-/// caller's own.
-async fn exposed(call: &Call) -> Vec<v1::Warning> {
-    let sees_all = call.allowed(Action::NodeRead, Scope::City);
-    let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));
-    let apps = call.state.apps().filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
-    exposure::warnings(call, apps, if sees_all { call.names() } else { view::Names::Told }).await
 }

@@ -1,7 +1,7 @@
 //! Applications, and the city's settings for them.
 
 use scp_model::{
-    Epoch, Kind, Level, ResourceId, ResourceKey, Subject,
+    Epoch, Kind, ResourceId, ResourceKey, Subject,
     app::{
         HealthKind, Template,
         order::{InstanceRun, Load},
@@ -14,7 +14,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 
 use super::node_reference;
-use crate::{exposure, v1};
+use crate::v1;
 
 fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
     let name = state.name_of(Subject::Resource(ResourceKey { kind, id }));
@@ -38,7 +38,6 @@ fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
     root.filter(|root| super::runtimes::is_end_of_life(state, root))
         .map(|root| format!("{root} gets no security updates any more"))
         .into_iter()
-        .chain(exposure::unprotected(record).map(|(release, ..)| unprotected(state, record, release)))
         .collect()
 }
 
@@ -121,15 +120,6 @@ pub(crate) fn staff_only(site: &Site) -> Option<v1::StaffOnly> {
 
 fn cron_job(job: &scp_model::app::CronJob) -> v1::CronJob {
     v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() }
-}
-
-fn unprotected(state: &State, app: AppRecord<'_>, release: u64) -> String {
-    let when = if state.level < Level::FOURTH { "When all servers are upgraded, a" } else { "A" };
-    format!(
-        "release {release} does not deny private files such as dumps, keys and backups. {when} new push denies them: \
-         scpctl app push PATH --name {}",
-        app.resource.name
-    )
 }
 
 fn origin(it: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {

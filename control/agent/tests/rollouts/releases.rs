@@ -3,8 +3,9 @@
 use scp_model::{
     Command, ResourceId, Subject,
     app::{
-        App, CronJob, InstanceKey, Scale,
+        App, CronJob, InstanceKey, PORT, Scale,
         order::{InstanceRun, Load},
+        persistence::FRONT_PORT,
         status::{ReleasePhase, TaskPhase},
     },
     command::{CorrectTime, MoveToTrash, RestoreFromTrash, RunTask},
@@ -283,4 +284,27 @@ fn archives_that_no_kept_release_uses_are_deleted_after_an_hour() {
     city.settle();
     assert!(!has(&city, first) && !has(&city, unused));
     assert_eq!(city.town.state.compute.images.len(), scp_state::limits::RELEASES_KEPT);
+}
+
+#[test]
+fn an_upgrade_replaces_the_instances_that_serve_private_files_without_a_gap() {
+    let mut city = ControlPlane::with_shop(|_| {});
+    let ports = |city: &ControlPlane| {
+        let routing = scp_agent::routing::routing(&city.town.state, city.town.node("n1"));
+        routing
+            .pools
+            .values()
+            .flat_map(|pool| &pool.backends)
+            .map(|backend| backend.address.port())
+            .collect::<Vec<_>>()
+    };
+    city.town.rise_to(4);
+    city.town.state.settings.update_window_h = 0;
+    city.settle();
+    assert_eq!((city.status().live, ports(&city)), (Some(1), vec![PORT; 2]));
+
+    city.fewest = 2;
+    city.town.rise_to(5);
+    city.settle();
+    assert_eq!((city.status().live, city.fewest, ports(&city)), (Some(2), 2, vec![FRONT_PORT; 2]));
 }

@@ -261,8 +261,8 @@ pub struct Program {
     /// as in release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub honours_image: bool,
-    /// Rules for which files are served over HTTP. `None` selects the behaviour of release 0.3: private files
-    /// are served too, and the URL prefix is implemented as a symbolic link.
+    /// Rules for which files are served over HTTP. A release of 0.3 has `None`: the default rules apply, and
+    /// the URL prefix is implemented as a symbolic link.
     #[serde(default, with = "Since::<4>")]
     pub serving: Option<serving::Serving>,
     /// The settings that users have set explicitly. Maps each `scp.toml` key to the name of the file that set
@@ -281,6 +281,9 @@ pub struct Program {
     /// The host names under which Compose services reach the application's bound databases.
     #[serde(default, with = "Since::<4>")]
     pub database_hosts: BTreeSet<Name>,
+    /// The paths that the configuration of the package's former web server or proxy restricts.
+    #[serde(default, with = "Since::<5>")]
+    pub closed_paths: Vec<serving::ClosedPath>,
 }
 
 impl Program {

@@ -18,8 +18,8 @@ use crate::ResourceId;
 
 /// The directory of the share that holds the application's files.
 pub const DIRECTORY: &str = "persistent";
-/// The port on which a persistent instance's supervisor proxies the router's requests. It flushes the
-/// application's files to disk before it forwards a response.
+/// The port on which an instance's supervisor proxies the router's requests. For a persistent instance, it flushes
+/// the application's files to disk before it forwards a response.
 pub const FRONT_PORT: u16 = 28080;
 /// The home directory in a persistent sandbox.
 pub const HOME_DIR: &str = "/home/user";

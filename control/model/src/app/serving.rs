@@ -29,6 +29,14 @@ pub struct Serving {
     pub fallback_page: Option<String>,
 }
 
+/// URL paths that no visitor may request. The patterns are regular expressions, which are searched in the decoded path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedPath {
+    /// A path is closed if all of these match.
+    pub patterns: Vec<String>,
+    pub except: Option<String>,
+}
+
 /// The kinds of private files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Private {
@@ -36,6 +44,10 @@ pub enum Private {
     Database,
     Key,
     Logins,
+    Archive,
+    UnreadableArchive,
+    Password,
+    Script,
     Backup,
     Configuration,
     Log,
@@ -48,7 +60,7 @@ const LIST: [(Private, &str, &str); 7] = [
     (Private::Database, "sqlite sqlite3 db db3 s3db mdb accdb frm ibd myd myi rdb", ""),
     (Private::Key, "key pem p12 pfx jks keystore ppk kdbx", "id_rsa id_dsa id_ecdsa id_ed25519"),
     (Private::Logins, "htpasswd", "htpasswd staticfile.auth .netrc .pgpass .my.cnf .npmrc .pypirc"),
-    (Private::Backup, "bak backup old orig rej save swp swo", ""),
+    (Private::Backup, "bak backup old orig rej save swp swo wpress jpa daf", ""),
     (
         Private::Configuration,
         "inc ini cnf conf cfg env",
@@ -101,6 +113,10 @@ impl Private {
             Self::Database => "a database",
             Self::Key => "a private key",
             Self::Logins => "logins",
+            Self::Archive => "an archive with code or private files",
+            Self::UnreadableArchive => "an archive that cannot be checked",
+            Self::Password => "a settings file with a password",
+            Self::Script => "a script that nothing runs",
             Self::Backup => "a backup copy",
             Self::Configuration => "configuration",
             Self::Log => "a log",

@@ -136,6 +136,9 @@ pub struct Instance {
     pub placed_at: Timestamp,
     /// When the instance stopped receiving new requests.
     pub draining_since: Option<Timestamp>,
+    /// Whether its supervisor checks what is served, and passes on each visitor's address. One of release 0.4 does not.
+    #[serde(default, with = "Since::<5>")]
+    pub is_guarded: bool,
 }
 
 impl Instance {

@@ -30,6 +30,7 @@ impl Change<'_> {
         let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
         let root = self.select_root(app, number, node);
+        let is_guarded = matches!(job, Job::Web(_)) && self.state.level >= Level::FIFTH;
         let status = self.app_status(app);
         let release = status.releases.get(&number).expect(KNOWN);
         let takes = takes_of_instance(&release.template, job);
@@ -45,6 +46,7 @@ impl Change<'_> {
             since: now,
             placed_at: now,
             draining_since: None,
+            is_guarded,
         };
         status.instances.insert(key.epoch, instance);
         let task = match job {

@@ -9,18 +9,23 @@ mod share;
 mod war;
 
 use std::{
+    fs::File,
     io,
     os::fd::AsFd,
     path::{Path, PathBuf},
 };
 
 use rustix::{
-    process::{Gid, Signal, Uid, chdir, chroot, getppid, set_parent_process_death_signal},
+    process::{
+        Gid, Resource, Rlimit, Signal, Uid, chdir, chroot, getppid, set_parent_process_death_signal,
+        setrlimit,
+    },
     thread::{
         LinkNameSpaceType, move_into_link_name_space, set_thread_gid, set_thread_groups, set_thread_uid,
     },
 };
 use scp_host::program;
+use scp_package::{private::is_private_archive, restrictions::unused_paths};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -28,6 +33,8 @@ pub(crate) use self::{local::AttachShare, share::MountShare};
 use crate::layout::Config;
 
 pub(crate) const COMMAND: &str = "app-job";
+/// Memory limit for the inspection of an archive, which any visitor may have uploaded.
+const INSPECTION_BYTES_MAX: u64 = 512 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Job {
@@ -52,6 +59,18 @@ pub(crate) enum Job {
         code: PathBuf,
         war: String,
         shared: Vec<PathBuf>,
+        owner: u32,
+    },
+    /// Returns whether an archive is private. `name` is its path in the sandbox.
+    InspectArchive {
+        file: PathBuf,
+        name: String,
+        owner: u32,
+    },
+    /// Returns the paths that the package's former web server denied to everybody, as JSON.
+    FindUnusedPaths {
+        package: PathBuf,
+        document_root: String,
         owner: u32,
     },
 }
@@ -90,8 +109,21 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
             .and_then(|()| war::extract(war.as_ref(), &shared))
             .and_then(|()| war::uses_javax(war.as_ref()))
             .map(|uses| uses.to_string()),
+        Job::InspectArchive { file, name, owner } => inspect_archive(&file, &name, owner),
+        Job::FindUnusedPaths { package, document_root, owner } => confine(&package, owner)
+            .and_then(|()| Ok(serde_json::to_string(&unused_paths("/".as_ref(), &document_root))?)),
     };
     Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
+}
+
+fn inspect_archive(file: &Path, name: &str, owner: u32) -> io::Result<String> {
+    let mut file = io::BufReader::new(File::open(file)?);
+    setrlimit(
+        Resource::Data,
+        Rlimit { current: Some(INSPECTION_BYTES_MAX), maximum: Some(INSPECTION_BYTES_MAX) },
+    )?;
+    become_user(owner)?;
+    Ok(is_private_archive(name, &mut file).to_string())
 }
 
 /// Makes `dir` the root directory, and becomes `owner`. The process has one thread.

@@ -8,7 +8,9 @@ use scp_model::{
     routing::{PROXY_HEADERS, USER_HEADERS},
 };
 
-use super::{HEADER_BYTES_MAX, HEADERS_MAX, Launch, Site, php, private, shell, url_path};
+use super::{
+    HEADER_BYTES_MAX, HEADERS_MAX, Launch, ServedDir, Site, WebServer, php, private, shell, url_path,
+};
 use crate::{
     filesystem::{Filesystem, PLATFORM_DIR},
     tool::Context,
@@ -18,6 +20,9 @@ use crate::{
 /// The modules that `.htaccess` files commonly use.
 const MODULES: &str = "authz_core authz_host authz_user authz_groupfile authn_core authn_file auth_basic access_compat \
     alias dir env mime rewrite setenvif headers expires filter deflate autoindex negotiation remoteip reqtimeout";
+/// The response header with the path of a file that Apache sends as it is, after all rewriting. The front server removes
+/// the header, and checks that file.
+pub(crate) const FILE_HEADER: &str = "x-scp-file";
 /// Memory that a PHP process typically needs beyond shared memory.
 const WORKER_MIB: u64 = 20;
 
@@ -52,7 +57,17 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
             .chain(&USER_HEADERS)
             .map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")),
     );
-    text += &directories(site, &documents)?;
+    let (sections, served) = directories(site, &documents)?;
+    text += &sections;
+    text += &format!(
+        "Header set {FILE_HEADER} \"expr=%{{escape:%{{REQUEST_FILENAME}}}}\" \"expr=-z reqenv('SCP_DIRECT'){}\"\n",
+        if order.program.runtime == Runtime::Php {
+            " && %{HANDLER} != 'application/x-httpd-php'"
+        } else {
+            ""
+        }
+    );
+    launch.server = WebServer::Apache(served);
     if order.program.runtime == Runtime::Static && order.persistence.is_some() {
         // An earlier PHP release may have left files with passwords, such as `wp-config.php`.
         text += "<LocationMatch \"(?i)\\.(php|phtml)(/|$)\">\n  Require all denied\n</LocationMatch>\n";
@@ -121,7 +136,8 @@ pub(crate) fn mount_below_prefix(program: &Program, files: &Filesystem) -> io::R
         .context("cannot mount the package below its prefix")
 }
 
-fn directories(site: &Site, documents: &str) -> io::Result<String> {
+/// Returns the configuration of the served directories, and their list.
+fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDir>)> {
     let (prefix, program) = (&site.prefix, &site.spec.order.program);
     // Use no `Alias`, so that DOCUMENT_ROOT followed by a URL's path is the file's path.
     let is_in_place = prefix.is_empty() || program.serving.is_some() && program.runtime == Runtime::Php;
@@ -158,11 +174,12 @@ fn directories(site: &Site, documents: &str) -> io::Result<String> {
              <FilesMatch \"\\.(php|phtml)$\">\n    Require all denied\n  </FilesMatch>\n</Directory>\n"
         );
     }
-    if let Some(serving) = &program.serving {
-        text += &private::apache(serving, &served, documents);
-        text.extend(site.static_dirs.iter().map(|it| private::apache(serving, &it.dir, &it.dir)));
-    }
-    Ok(text)
+
+    let serving = program.serving.clone().unwrap_or_default();
+    let mut all = vec![ServedDir { served, dir: documents.to_owned() }];
+    all.extend(site.static_dirs.iter().map(|it| ServedDir { served: it.dir.clone(), dir: it.dir.clone() }));
+    text.extend(all.iter().map(|it| private::apache(&serving, &it.served, &it.dir)));
+    Ok((text, all))
 }
 
 /// Whether `index.php` should handle URLs that match no file. That applies if it is the only script and there

@@ -5,7 +5,7 @@ use std::{io, path::PathBuf};
 use scp_model::app::{CODE_DIR, persistence::HOME_DIR};
 
 use super::{
-    Launch, Site,
+    Launch, Site, WebServer,
     installed::{CATALINA, migration_tool},
     media_types, private, shell,
 };
@@ -41,6 +41,8 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     if !has("app.war") && has("app.jar") {
         // Spring Boot reads both variables. Quarkus and Micronaut read `PORT` if they are configured to.
         environment.entry("SERVER_FORWARD_HEADERS_STRATEGY".into()).or_insert("native".into());
+        // The peer is the visitor, from whom it would not accept `X-Forwarded-Proto`.
+        environment.entry("SERVER_TOMCAT_REMOTEIP_INTERNALPROXIES".into()).or_insert(".*".into());
         launch.process.arguments = shell("SERVER_PORT=$PORT exec java $JAVA_OPTS -jar app.jar");
         return Ok(Server::OwnServer);
     }
@@ -59,6 +61,7 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     launch.process.arguments =
         shell(&format!("{deploy}CATALINA_OPTS=\"-Dscp.port=$PORT $CATALINA_OPTS\" exec {CATALINA} run"));
     launch.ready_path = Some(READY_PATH);
+    launch.server = WebServer::Tomcat(site.prefix.clone());
     Ok(Server::Tomcat)
 }
 
@@ -95,8 +98,8 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
     };
     let web = include_str!("tomcat/web.xml")
         .replace("</web-app>", &(media_types::all().map(mapping).collect::<String>() + "</web-app>"));
-    let rules = site.spec.order.program.serving.as_ref().map(private::tomcat);
-    own.write(format!("{BASE}/conf/Catalina/localhost/rewrite.config"), rules.unwrap_or_default(), 0o644)?;
+    let serving = site.spec.order.program.serving.clone().unwrap_or_default();
+    own.write(format!("{BASE}/conf/Catalina/localhost/rewrite.config"), private::tomcat(&serving), 0o644)?;
     let files = [
         ("server.xml", include_str!("tomcat/server.xml")),
         ("context.xml", &context),

@@ -19,7 +19,7 @@ use scp_model::app::{
 };
 use scp_sandbox::Process;
 
-pub(crate) use self::apache::mount_below_prefix;
+pub(crate) use self::apache::{FILE_HEADER, mount_below_prefix};
 use crate::{
     filesystem::{Filesystem, PLATFORM_DIR},
     job::image::ImageConfig,
@@ -49,6 +49,25 @@ pub(crate) struct Launch {
     pub(crate) graceful_signal: Option<Signal>,
     /// A path below the application's URL prefix that returns status 200 only once the server has loaded the application.
     pub(crate) ready_path: Option<&'static str>,
+    pub(crate) server: WebServer,
+}
+
+/// The server that gets the requests. Apache and Tomcat take the visitor's address from `X-Forwarded-For`.
+#[derive(Debug, Clone)]
+pub(crate) enum WebServer {
+    /// With the directories that it serves.
+    Apache(Vec<ServedDir>),
+    /// With the URL path of the application.
+    Tomcat(String),
+    Own,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ServedDir {
+    /// The path through which Apache reaches the directory.
+    pub(crate) served: String,
+    /// The directory's real path in the sandbox.
+    pub(crate) dir: String,
 }
 
 /// Features that the supervisor provides in front of a process that lacks them.
@@ -98,7 +117,14 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
         directory: files.code_dir.clone(),
         user: files.user(),
     };
-    let mut launch = Launch { process, port: PORT, front: None, graceful_signal: None, ready_path: None };
+    let mut launch = Launch {
+        process,
+        port: PORT,
+        front: None,
+        graceful_signal: None,
+        ready_path: None,
+        server: WebServer::Own,
+    };
     if program.runtime == Runtime::Php {
         php::configure(&site, &mut launch)?;
     }
@@ -166,6 +192,10 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
             defaults.extend(["RAILS_LOG_TO_STDOUT", "RAILS_SERVE_STATIC_FILES"].map(|name| (name, "1")));
         }
         Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci => {}
+    }
+    if matches!(order.program.runtime, Runtime::Python | Runtime::Oci) && !order.program.is_composed() {
+        // The peer is the visitor, from whom gunicorn and uvicorn would not accept `X-Forwarded-Proto`.
+        defaults.push(("FORWARDED_ALLOW_IPS", "*"));
     }
     let of_account = site.files.account.iter().flat_map(|account| &account.variables);
     defaults.extend(of_account.map(|(name, value)| (*name, value.as_str())));

@@ -1,12 +1,14 @@
-//! An HTTP server at `PORT`, in front of a process that does not handle static directories, the prefix or TLS itself, or that
-//! listens at another port. Each client connection has its own connection to the process.
+//! An HTTP server in front of the process. Each client connection has its own connection to the process.
 //!
-//! For a persistent instance, the server also listens at [`FRONT_PORT`], for the router. It syncs the
-//! application's files before it passes a response on.
+//! The router connects at [`FRONT_PORT`]. The server denies [private files and closed paths](super::guard), passes on the
+//! [visitor's address](crate::visitors), and syncs a persistent application's files before it passes a response on.
+//!
+//! It also listens at `PORT` if the process does not handle static directories, the prefix or TLS itself, or listens at
+//! another port.
 
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -23,7 +25,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
-    app::{PORT, order::Work, persistence::FRONT_PORT},
+    app::{PORT, order::Work, persistence::FRONT_PORT, serving::ClosedPath},
     routing::is_proxy_header,
 };
 use tokio::{
@@ -35,13 +37,18 @@ use tokio::{
 };
 
 use super::{
-    Instance, net,
+    Instance,
+    guard::Guard,
+    net,
     persistent::Syncer,
     sandbox::Sandbox,
     static_files::{Reader, StaticFiles},
     tls::Identity,
 };
-use crate::runtime::{Front, HEADER_BYTES_MAX, HEADERS_MAX, Launch};
+use crate::{
+    runtime::{Front, HEADER_BYTES_MAX, HEADERS_MAX, Launch, WebServer},
+    visitors,
+};
 
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -51,6 +58,8 @@ const BUFFER_BYTES_MAX: usize = HEADER_BYTES_MAX;
 /// How long to wait for the process to accept a connection. It equals the time for which the router holds a
 /// request, because a persistent instance has no peer that could answer during a restart.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
+/// The same for a disposable instance. It covers a quick restart; after that the router tries another instance.
+const DISPOSABLE_PATIENCE: Duration = Duration::from_secs(2);
 /// How long requests wait for a starting process to pass its health check, because many servers open their port before
 /// they can respond. It is short, because the checked page may itself send a request to the application.
 const HEALTH_PATIENCE: Duration = Duration::from_secs(5);
@@ -62,6 +71,9 @@ struct Server {
     instance: Arc<Instance>,
     front: Front,
     files: StaticFiles,
+    web_server: WebServer,
+    /// Whether the process takes the visitor's address from `X-Forwarded-For`, instead of its peer's address.
+    expects_proxy: bool,
     /// The port of the process.
     port: u16,
     /// The instance's TLS certificate and key. The next field says whether the process itself uses TLS too.
@@ -73,10 +85,16 @@ struct Server {
 struct Connection {
     server: Arc<Server>,
     peer: std::net::IpAddr,
-    /// Whether requests wait for a starting process to become healthy. Set for the router's connections to a
-    /// persistent instance, but not for health checks.
-    awaits_health: bool,
-    upstream: Mutex<Option<SendRequest<Incoming>>>,
+    /// Whether the client is the router, and not a health check. Its requests wait for a starting process.
+    is_from_router: bool,
+    upstream: Mutex<Option<Upstream>>,
+}
+
+/// A connection to the process.
+struct Upstream {
+    sender: SendRequest<Incoming>,
+    /// The visitor's address that it comes from. The router sends many visitors' requests over one connection.
+    source: Option<Ipv4Addr>,
 }
 
 /// A listener with its connections.
@@ -96,26 +114,36 @@ impl Listening {
     }
 }
 
-/// Opens the front server's listeners. Returns the listener for the router, if the instance is persistent.
-pub(super) fn listen(
+/// Opens the front server's listeners. Returns the listener for the router, if the instance gets requests.
+pub(super) async fn listen(
     instance: &Arc<Instance>,
     launch: &Launch,
     sandbox: &Sandbox,
     tls: Option<&Identity>,
     syncer: Option<Arc<Syncer>>,
+    closed: &[ClosedPath],
 ) -> io::Result<Option<Listening>> {
     let (network, order) = (&instance.network, &instance.spec.order);
-    if order.own_service().is_some_and(|it| it.http_port.is_none()) {
+    if order.work != Work::Web || order.own_service().is_some_and(|it| it.http_port.is_none()) {
         return Ok(None);
     }
+    let expects_proxy = !matches!(launch.server, WebServer::Own)
+        || order.program.is_composed() && visitors::names_trusted_proxies(order);
+    if !expects_proxy {
+        visitors::route_replies(order.key, SocketAddrV4::new(network.address, launch.port)).await?;
+    }
+
     let server = Arc::new(Server {
         instance: instance.clone(),
         front: launch.front.clone().unwrap_or_default(),
         files: StaticFiles {
             root: sandbox.root(),
             owner: Reader { first_id: instance.spec.first_id, user: launch.process.user.clone() },
-            serving: order.program.serving.clone(),
+            serving: order.program.serving.clone().unwrap_or_default(),
+            guard: Guard::new(instance, sandbox.root(), closed)?,
         },
+        web_server: launch.server.clone(),
+        expects_proxy,
         port: launch.port,
         tls: tls.cloned(),
         has_secure_process: launch.front.is_none(),
@@ -124,9 +152,6 @@ pub(super) fn listen(
     if launch.front.is_some() {
         let listener = network.listen_in_front((Ipv6Addr::UNSPECIFIED, PORT).into());
         server.accept(listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, PORT).into()))?);
-    }
-    if order.persistence.is_none() || order.work != Work::Web {
-        return Ok(None);
     }
     Ok(Some(server.accept(network.listen_in_front((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
 }
@@ -140,8 +165,8 @@ impl Server {
             async move {
                 let acceptor = server.tls.as_ref().map(|identity| identity.acceptor.clone());
                 let peer = stream.peer_addr()?.ip().to_canonical();
-                let awaits_health = stream.local_addr()?.port() == FRONT_PORT;
-                let connection = Connection { server, peer, awaits_health, upstream: Mutex::default() };
+                let is_from_router = stream.local_addr()?.port() == FRONT_PORT;
+                let connection = Connection { server, peer, is_from_router, upstream: Mutex::default() };
                 match acceptor {
                     Some(acceptor) => connection.serve(acceptor.accept(stream).await?, is_closing).await,
                     None => connection.serve(stream, is_closing).await,
@@ -213,6 +238,10 @@ impl Connection {
 
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> io::Result<Response<Body>> {
         let (front, uri) = (&self.server.front, request.uri().clone());
+        let guard = &self.server.files.guard;
+        if (self.is_from_router || !self.peer.is_loopback()) && guard.closes(uri.path()) {
+            return Ok(empty(StatusCode::FORBIDDEN));
+        }
         for it in &front.static_dirs {
             if let Some(rest) = below(uri.path(), &it.url)
                 && let Some(response) =
@@ -230,8 +259,7 @@ impl Connection {
         }
         let Some(rest) = rest else { return Ok(empty(StatusCode::NOT_FOUND)) };
         if !self.peer.is_loopback() {
-            // Reset the forwarding headers, because the process sees loopback as its peer and therefore
-            // trusts them.
+            // Reset the forwarding headers, because only the router can say who the visitor is.
             forget_forwarding(request.headers_mut());
             request.headers_mut().insert("x-forwarded-for", value(&self.peer.to_string())?);
         }
@@ -242,6 +270,11 @@ impl Connection {
         }
         let (host, method) = (request.headers().get(header::HOST).cloned(), request.method().clone());
         let mut response = self.forward(request).await?;
+        if guard.denies_response(&self.server.web_server, uri.path(), response.headers_mut()).await {
+            // The rest of the file is not read, so the connection cannot be used again.
+            self.upstream.lock().await.take();
+            return Ok(empty(StatusCode::FORBIDDEN));
+        }
         if let Some(location) = response.headers_mut().get_mut(header::LOCATION).filter(|_| is_stripped)
             && let Some(moved) = with_prefix(location, host.as_ref(), &front.prefix)
         {
@@ -253,15 +286,17 @@ impl Connection {
     async fn forward(&self, mut request: Request<Incoming>) -> io::Result<Response<Incoming>> {
         let client =
             request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
+        let source = visitors::source(request.headers(), self.server.instance.network.address);
+        let source = source.filter(|_| !self.server.expects_proxy);
         let mut upstream = self.upstream.lock().await;
-        if let Some(sender) = upstream.as_mut()
-            && sender.ready().await.is_err()
+        if let Some(open) = upstream.as_mut()
+            && (open.source != source || open.sender.ready().await.is_err())
         {
             *upstream = None;
         }
-        let sender = match upstream.as_mut() {
-            Some(sender) => sender,
-            None => upstream.insert(self.connect().await?),
+        let Upstream { sender, .. } = match upstream.as_mut() {
+            Some(open) => open,
+            None => upstream.insert(Upstream { sender: self.connect(source).await?, source }),
         };
         let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
         if let Some(client) = client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
@@ -274,20 +309,29 @@ impl Connection {
         Ok(response)
     }
 
-    async fn connect(&self) -> io::Result<SendRequest<Incoming>> {
-        let stream = self.open().await?;
+    async fn connect(&self, source: Option<Ipv4Addr>) -> io::Result<SendRequest<Incoming>> {
+        let stream = self.open(source).await?;
         match self.server.tls.as_ref().filter(|_| self.server.has_secure_process) {
             Some(identity) => handshake(identity.connect(stream).await?).await,
             None => handshake(stream).await,
         }
     }
 
-    async fn open(&self) -> io::Result<TcpStream> {
+    async fn open(&self, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let (instance, start, mut opened) = (&self.server.instance, Instant::now(), None);
+        let patience = match instance.spec.order.persistence {
+            Some(_) => CONNECT_PATIENCE,
+            None if self.is_from_router => DISPOSABLE_PATIENCE,
+            None => Duration::ZERO,
+        };
         loop {
-            match instance.network.connect(self.server.port).await {
+            let connected = match source {
+                Some(source) => instance.network.connect_from(source, self.server.port).await,
+                None => instance.network.connect(self.server.port).await,
+            };
+            match connected {
                 Ok(early)
-                    if self.awaits_health
+                    if self.is_from_router
                         && instance.is_starting.load(Relaxed)
                         && opened.get_or_insert_with(Instant::now).elapsed() < HEALTH_PATIENCE =>
                 {
@@ -296,7 +340,7 @@ impl Connection {
                     drop(early);
                     sleep(CONNECT_INTERVAL).await;
                 }
-                Err(_) if instance.spec.order.persistence.is_some() && start.elapsed() < CONNECT_PATIENCE => {
+                Err(_) if start.elapsed() < patience => {
                     sleep(CONNECT_INTERVAL).await;
                 }
                 connected => return connected,

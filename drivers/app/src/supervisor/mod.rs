@@ -10,6 +10,7 @@ pub(crate) mod dns;
 mod earlier_roots;
 mod front;
 pub(crate) mod group;
+mod guard;
 mod health;
 mod image;
 mod load;
@@ -90,7 +91,7 @@ struct Prepared {
     tls: Option<Identity>,
     /// Mount points, relative to the root.
     shares: Vec<PathBuf>,
-    /// The listener through which the router reaches a persistent web instance.
+    /// The listener through which the router reaches a web instance.
     front: Option<front::Listening>,
     syncer: Option<Arc<Syncer>>,
 }
@@ -243,13 +244,14 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
         let own = instance.clone();
         spawn_blocking(move || filesystem::volumes::mount(&own.spec, &image)).await??;
     }
+    let closed = guard::closed_paths(instance, &files).await?;
     let entry_point = image::EntryPoint::of(instance, &files);
     let first = entry_point.as_ref().map(|_| &launch.process);
     let sandbox = Sandbox::create(instance, files.binds, first).await.context("cannot create the sandbox")?;
     if spec.order.card.is_some() {
         network::wait_for_carrier(spec.order.key).await?;
     }
-    let front = front::listen(instance, &launch, &sandbox, tls.as_ref(), syncer.clone())?;
+    let front = front::listen(instance, &launch, &sandbox, tls.as_ref(), syncer.clone(), &closed).await?;
     Ok(Prepared { sandbox, launch, entry_point, tls, shares, front, syncer })
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Network {
     /// The sandbox's network namespace. It equals `instance`, except that a Compose service has its own.
     sandbox: File,
     /// The sandbox's address, as the instance's namespace reaches it.
-    address: Ipv4Addr,
+    pub(super) address: Ipv4Addr,
 }
 
 impl Network {
@@ -66,6 +66,16 @@ impl Network {
     /// Connects to a port of the sandbox.
     pub(super) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         self.connect_to((self.address, port).into()).await
+    }
+
+    /// Connects to a port of the sandbox from a [visitor's](crate::visitors) address.
+    pub(super) async fn connect_from(&self, source: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
+        let target = (self.address, port).into();
+        let socket = self.socket(&self.instance, target)?;
+        socket2::SockRef::from(&socket).set_ip_transparent_v4(true)?;
+        socket.set_nodelay(true)?;
+        socket.bind((source, 0).into())?;
+        socket.connect(target).await
     }
 
     /// Connects to the instance's `PORT`, on which the process or the front server listens.

@@ -24,7 +24,10 @@ use scp_model::app::serving::Serving;
 use scp_sandbox::{IDS, User};
 use tokio::task::spawn_blocking;
 
-use super::front::{Body, empty};
+use super::{
+    front::{Body, empty},
+    guard::Guard,
+};
 use crate::{
     runtime::{media_types, private::in_package},
     tree::{Tree, relative},
@@ -35,7 +38,8 @@ const CHUNK_BYTES: u64 = 64 << 10;
 pub(super) struct StaticFiles {
     pub(super) root: Arc<Tree>,
     pub(super) owner: Reader,
-    pub(super) serving: Option<Serving>,
+    pub(super) serving: Serving,
+    pub(super) guard: Guard,
 }
 
 /// The user whose permissions apply when static files are read, normally the sandbox's user. If an image runs as the
@@ -47,12 +51,20 @@ pub(super) struct Reader {
 }
 
 /// An open static file. Even closing it can block, because it may be on a share.
-struct OpenFile(Option<File>);
+pub(super) struct OpenFile(Option<File>);
 
 impl OpenFile {
+    pub(super) fn new(file: File) -> Self {
+        Self(Some(file))
+    }
+
+    pub(super) fn file(&self) -> &File {
+        self.0.as_ref().expect("only `drop` takes the file")
+    }
+
     fn read(&self, start: u64, length: u64) -> io::Result<Bytes> {
         let mut chunk = vec![0; length as usize];
-        self.0.as_ref().expect("only `drop` takes the file").read_exact_at(&mut chunk, start)?;
+        self.file().read_exact_at(&mut chunk, start)?;
         Ok(chunk.into())
     }
 }
@@ -77,18 +89,13 @@ impl StaticFiles {
             return None;
         }
         let name = file_name(rest)?;
-        let text = name.to_string_lossy();
-        let is_denied = match &self.serving {
-            Some(serving) => serving.denies(in_package(dir), &text),
-            None if text.split('/').any(|it| it.starts_with('.') && it != ".well-known") => return None,
-            None => false,
-        };
+        let is_denied = self.serving.denies(in_package(dir), &name.to_string_lossy());
         let (path, root, owner) = (Path::new(dir).join(&name), self.root.clone(), self.owner.clone());
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-        let dir = dir.to_owned();
+        let (dir, own_path) = (dir.to_owned(), path.clone());
         let (file, metadata) =
-            spawn_blocking(move || open_as(&owner, &root, &dir, &path)).await.ok()?.ok()?;
-        if is_denied {
+            spawn_blocking(move || open_as(&owner, &root, &dir, &own_path)).await.ok()?.ok()?;
+        if is_denied || self.guard.denies_file(&path).await {
             return Some(empty(StatusCode::FORBIDDEN));
         }
         let kind =

@@ -306,7 +306,8 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     let (sandbox, drain) = (&prepared.sandbox, instance.spec.config.limits.drain);
     // Give a persistent instance only half the drain time, because the router holds new requests until the
     // next instance starts, and can do so only briefly.
-    let deadline = Instant::now() + if prepared.front.is_some() { drain / 2 } else { drain };
+    let is_persistent = instance.spec.order.persistence.is_some();
+    let deadline = Instant::now() + if is_persistent && prepared.front.is_some() { drain / 2 } else { drain };
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;
     }
@@ -323,7 +324,7 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     // it does when their requests have ended.
     let is_web = instance.spec.order.work == Work::Web;
     while is_web
-        && prepared.front.is_none()
+        && !is_persistent
         && Instant::now() < deadline
         && net::ports(sandbox.first(), TcpState::Established).contains(&PORT)
     {

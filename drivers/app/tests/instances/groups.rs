@@ -25,6 +25,7 @@ crate::tests!(
     services_start_in_order_and_share_names_volumes_and_a_database,
     a_mount_changes_between_a_directory_and_a_file,
     a_link_in_the_package_is_not_mounted,
+    a_service_sees_the_visitor_unless_it_names_its_proxies,
     a_worker_shares_the_files_and_its_failure_degrades_the_instance
 );
 
@@ -56,6 +57,22 @@ fn bundle(node: &Node) -> (App, PathBuf) {
     (app.order.program.honours_image, app.order.merge) = (true, Some(Conflicts::Refuse));
     let share = make_persistent(node, &mut app);
     (app, share)
+}
+
+async fn a_service_sees_the_visitor_unless_it_names_its_proxies() {
+    for (variable, peer) in [("web/OTHER", "198.51.100.7"), ("web/TRUSTED_PROXIES", "172.17.255.1")] {
+        let node = Node::new();
+        let (mut app, _) = bundle(&node);
+        let script = r"busybox mkdir -p /tmp/cgi-bin; cd /tmp; printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >cgi-bin/peer; \
+            busybox chmod +x cgi-bin/peer; exec httpd -f -p 80";
+        add(&mut app, "web", script).http_port = Some(80);
+        app.order.env.insert(variable.into(), "172.16.0.0/12".into());
+        node.start(&app).await;
+        let seen = app.get("/cgi-bin/peer").await;
+        assert!(seen.contains(peer), "{seen}");
+        node.driver.remove(app.order.key).await.unwrap();
+        sh(node.dir.path(), "umount -l run/share");
+    }
 }
 
 async fn services_start_in_order_and_share_names_volumes_and_a_database() {

@@ -14,7 +14,7 @@ use scp_app::{Config, Inputs, Instances, Limits};
 use scp_model::{
     Digest, Epoch, ResourceId,
     app::{
-        InstanceKey, PORT, Program, Runtime,
+        InstanceKey, Program, Runtime,
         order::{EnsureInstance, InstanceRun, Work},
         persistence::FRONT_PORT,
     },
@@ -267,9 +267,12 @@ impl App {
             "-H",
             "X-Forwarded-For: 198.51.100.7",
         ]);
-        let port = if self.order.persistence.is_some() { FRONT_PORT } else { PORT };
-        let output =
-            command.args(options).arg(format!("{scheme}://127.0.0.1:{port}{path}")).output().await.unwrap();
+        let output = command
+            .args(options)
+            .arg(format!("{scheme}://127.0.0.1:{FRONT_PORT}{path}"))
+            .output()
+            .await
+            .unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 

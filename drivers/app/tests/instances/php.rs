@@ -184,7 +184,7 @@ async fn a_share_is_seeded_once_and_the_code_is_private() {
 
 async fn removal_lets_a_request_finish_and_leaves_only_the_log() {
     let node = Node::with(Limits { drain: std::time::Duration::from_secs(100), ..Limits::default() });
-    let slow = r#"<?php error_log("waiting"); while (@fsockopen("127.0.0.1", 8080)) usleep(20000); usleep(200000); echo "done";"#;
+    let slow = r#"<?php error_log("waiting"); while (@fsockopen("127.0.0.1", 28080)) usleep(20000); usleep(200000); echo "done";"#;
     let app = node.app(Runtime::Php, &[("index.php", "up"), ("slow.php", slow)]);
     node.start(&app).await;
     let remove = async {

@@ -1,6 +1,11 @@
 //! What the platform's web servers serve, and what they deny.
 
-use scp_model::app::{Runtime, order::Work, persistence::Conflicts, serving::Serving};
+use scp_model::app::{
+    Runtime,
+    order::Work,
+    persistence::{Conflicts, FRONT_PORT},
+    serving::{ClosedPath, Serving},
+};
 
 use crate::{
     images::make_persistent,
@@ -12,7 +17,10 @@ crate::tests!(
     apache_denies_private_files_whatever_htaccess_grants,
     a_persistent_static_site_does_not_serve_php_files,
     the_front_server_denies_private_files,
-    a_release_without_rules_serves_as_before,
+    a_release_without_rules_gets_the_default_ones,
+    files_are_denied_by_their_content_whenever_they_were_written,
+    closed_paths_are_denied_in_every_spelling,
+    a_process_sees_each_visitor_as_its_peer,
     a_prefix_is_a_real_directory,
     a_login_file_and_a_fallback_page_are_obeyed,
     servers_take_the_headers_that_the_router_takes;
@@ -95,7 +103,7 @@ async fn the_front_server_denies_private_files() {
     assert_eq!(app.get("/m/missing.sql").await, "routed 200");
 }
 
-async fn a_release_without_rules_serves_as_before() {
+async fn a_release_without_rules_gets_the_default_ones() {
     let node = Node::new();
     let mut new = package(&node, Runtime::Static, "", &[("index.html", ""), (".env", "")]);
     new.order.program.prefix = "/a.b".into();
@@ -103,7 +111,84 @@ async fn a_release_without_rules_serves_as_before() {
     old.order.program.serving = None;
     tokio::join!(node.start(&new), node.start(&old));
     assert_only_public_files_are_served(&new, "/a.b").await;
-    assert_eq!([old.status("/a.b/shop.sql").await, old.status("/a.b/.env").await], ["200", "403"]);
+    assert_eq!([old.status("/a.b/shop.sql").await, old.status("/a.b/a.pdf").await], ["403", "200"]);
+}
+
+async fn files_are_denied_by_their_content_whenever_they_were_written() {
+    let node = Node::new();
+    let rules =
+        "RewriteEngine On\nRewriteRule ^latest$ a.zip [L]\nAddHandler application/x-httpd-php .php7\n";
+    let dir = node.files(&[
+        ("index.php", r#"<?php if ($_GET) copy($_GET["from"], $_GET["to"]); echo "page";"#),
+        (".htaccess", rules),
+        ("old.php5", "<?php"),
+        ("run.php7", "<?php echo 'run';"),
+        ("cgi-bin/form.pl", "print 1;"),
+        ("config.json", r#"{"password": "tulip"}"#),
+        ("menu.json", r#"{"password": "Password"}"#),
+        ("form.pdf", "%PDF"),
+        ("open/tool.py", "print(1)"),
+        ("private/residents.csv", "ana"),
+        ("nginx.conf", "location /private/ { deny all; }\nlocation /open/ { auth_basic staff; }"),
+    ]);
+    sh(
+        &dir,
+        "zip -q a.zip index.php; zip -q forms.zip form.pdf; tar czf 'b é.tgz' cgi-bin; mkdir media; cp *.zip media",
+    );
+    let mut app = node.app_of(Runtime::Php, &dir);
+    app.order.program.serving = Some(Serving { allowed: ["open".into()].into(), ..Serving::default() });
+    app.order.program.static_dirs.insert("/m".into(), "media".into());
+    node.start(&app).await;
+
+    for name in
+        "a.zip latest b%20%C3%A9.tgz m/a.zip old.php5 cgi-bin/form.pl config.json private/residents.csv"
+            .split(' ')
+    {
+        assert_eq!(app.status(&format!("/{name}")).await, "403", "{name}");
+    }
+    for name in
+        "forms.zip m/forms.zip menu.json open/tool.py run.php7 index.php cgi-bin/../form.pdf".split(' ')
+    {
+        assert_eq!(app.status(&format!("/{name}")).await, "200", "{name}");
+    }
+    assert!(app.curl("/a.zip", &["-r", "0-9"]).await.ends_with("403"));
+    assert!(!app.curl("/forms.zip", &["-I"]).await.to_lowercase().contains("x-scp"));
+    for (from, status) in [("forms.zip", "200"), ("a.zip", "403"), ("forms.zip", "200")] {
+        assert_eq!(app.get(&format!("/?from={from}&to=later.dat")).await, "page 200");
+        assert_eq!(app.status("/later.dat").await, status, "{from}");
+    }
+}
+
+const PEER_SERVER: &str = r#"require("http").createServer((request, response) => response.end(request.socket.remoteAddress)).listen(8080, "0.0.0.0")"#;
+
+async fn closed_paths_are_denied_in_every_spelling() {
+    let node = Node::new();
+    let mut app = node.app(Runtime::Node, &[("server.js", PEER_SERVER)]);
+    app.order.program.command = Some("node server.js".into());
+    app.order.program.closed_paths =
+        vec![ClosedPath { patterns: vec!["^/admin/".into()], except: Some(r"\.css$".into()) }];
+    node.start(&app).await;
+    for path in ["/admin/", "//admin/a", "/%61dmin%2fa", "/a/../admin/a", "/admin;a=b/c", "/admin/a?.css"] {
+        assert_eq!(app.status(path).await, "403", "{path}");
+    }
+    assert_eq!([app.status("/admin/a.css").await, app.status("/administration").await], ["200", "200"]);
+}
+
+async fn a_process_sees_each_visitor_as_its_peer() {
+    let node = Node::new();
+    let mut app = node.app(Runtime::Node, &[("server.js", PEER_SERVER)]);
+    app.order.program.command = Some("node server.js".into());
+    node.start(&app).await;
+
+    // As from the router, the requests share one connection.
+    let request =
+        |visitor| format!("-s --noproxy '*' -w ' ' -H 'X-Forwarded-For: {visitor}' 127.0.0.1:{FRONT_PORT}");
+    let requests = ["198.51.100.7", "10.1.2.3", "2001:db8::1", "127.0.0.1"].map(request).join(" --next ");
+    let seen = sh(
+        node.dir.path(),
+        &format!("nsenter --net=/run/netns/{} curl {requests}", app.order.key.namespace()),
+    );
+    assert_eq!(seen.trim(), "198.51.100.7 10.1.2.3 192.88.99.1 127.0.0.1");
 }
 
 async fn a_prefix_is_a_real_directory() {
@@ -175,10 +260,16 @@ async fn servers_take_the_headers_that_the_router_takes() {
 
 async fn tomcat_denies_private_files() {
     let node = Node::new();
-    let mut app = package(&node, Runtime::Java, "", &[("WEB-INF/web.xml", "<web-app/>"), ("index.html", "")]);
+    let mut app = package(
+        &node,
+        Runtime::Java,
+        "",
+        &[("WEB-INF/web.xml", "<web-app/>"), ("index.html", ""), ("form.pl", "print 1;")],
+    );
     (app.order.memory_mib, app.order.program.prefix) = (384, "/shop".into());
     node.start(&app).await;
     assert_only_public_files_are_served(&app, "/shop").await;
+    assert_eq!(app.status("/shop/a/../form.pl;a=b").await, "403");
     assert_eq!(statuses_of_large_requests(&app, "/shop/").await, ["200", "200"]);
     assert_eq!(
         [app.status("/shop/missing.sql").await, app.status("/shop/shop.sql;a=b").await],

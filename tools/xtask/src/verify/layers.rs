@@ -29,7 +29,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-backup", &["scp-model", "scp-host", "scp-database"]),
     ("scp-router", &["scp-mutant", "scp-model", "scp-mesh", "scp-host"]),
     ("scp-share", &["scp-mutant", "scp-model", "scp-host"]),
-    ("scp-app", &["scp-mutant", "scp-model", "scp-host", "scp-sandbox"]),
+    ("scp-app", &["scp-mutant", "scp-model", "scp-host", "scp-sandbox", "scp-package"]),
     ("scp-package", &["scp-model", "scp-client"]),
     ("scp-web", &[]),
     ("scp-client", &["scp-model"]),

@@ -32,7 +32,6 @@ use scp_state::State;
 use super::{Look, Made, Served};
 use crate::{
     call::Call,
-    exposure,
     invalid::Invalid,
     v1::{self, NewResource},
     view,
@@ -48,11 +47,8 @@ impl Served for App {
     }
 
     async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
-        if let Some(app) = call.state.app(resource.id) {
-            view.warnings.extend(exposure::of_app(call, app).await);
-            if !view.services.is_empty() {
-                view.services = view::app_services(app, &services::facts(call, app).await);
-            }
+        if let Some(app) = call.state.app(resource.id).filter(|_| !view.services.is_empty()) {
+            view.services = view::app_services(app, &services::facts(call, app).await);
         }
     }
 
@@ -140,6 +136,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
     if let Some(program) = body.program.as_ref().and_then(|it| invalid.take("program", Program::try_from(it)))
     {
+        invalid.take("program", scp_package::restrictions::check(&program.closed_paths));
         let before = std::mem::take(&mut template.program);
         let keeps_default =
             old_package != ImageId::default() && before.runtime == program.runtime && before.root.is_none();
@@ -241,7 +238,7 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
 }
 
 /// Applies the changes to the application's serving rules. Below format level 4 the rules are dropped, so
-/// that a push still works during a city upgrade, and `app show` then warns. Rules that require a login are
+/// that a push still works during a city upgrade. Rules that require a login are
 /// kept, so that the state refuses a push that it cannot protect.
 fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     let serving = body.serving.clone().and_then(|it| invalid.take("serving", Serving::try_from(it)));

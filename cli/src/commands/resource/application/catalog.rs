@@ -14,11 +14,12 @@ use scp_client::{
     signed::{self, Said},
     v1,
 };
-use scp_package::{Kind, Omitted, Package, Privacy};
+use scp_model::app::{Program, persistence::ChangeKind};
+use scp_package::{Omitted, Package, Privacy, private::has_password};
 use sha2::{Digest, Sha256};
 
 use super::{
-    find, push,
+    Application, find, persistent, push,
     transfer::{Blueprint, Target, save, settled_release},
 };
 use crate::{
@@ -41,7 +42,7 @@ pub struct Publish {
     /// Also leave out this file or directory of the package
     #[arg(long, value_name = "PATH")]
     omit: Vec<String>,
-    /// Publish this file or directory, although it looks like data or a secret
+    /// Publish this file or directory, although it looks like data or holds a password
     #[arg(long, value_name = "PATH")]
     keep: Vec<String>,
     /// Do not ask
@@ -64,24 +65,23 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let stored = save(client.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut package = Package::open(stored.path())?;
+    let commands = [&it.program.command, &it.program.build_command, &it.program.release_command];
+    let commands: Vec<&String> =
+        commands.into_iter().flatten().chain(it.cron.values().map(|job| &job.command)).collect();
+    check_commands(&source, &commands)?;
+
     let omitted = package.remove_private(&Privacy {
-        overlays: it.program.overlays.iter().cloned().collect(),
+        program: Program::try_from(&it.program).map_err(CliError::failed)?,
         shared: it.mounts.iter().map(|mount| mount.path.clone()).collect(),
+        written: written_paths(&source, app).await?,
         omit: args.omit.clone(),
         keep: args.keep.clone(),
     })?;
     app.out.talk(format!("Release {release} of {}: {}.", source.name, count(package.file_count(), "file")));
     summary(&omitted).iter().for_each(|line| app.out.talk(format!("  left out, {line}")));
-    let commands = [&it.program.command, &it.program.build_command, &it.program.release_command];
-    for command in commands.into_iter().flatten().chain(it.cron.values().map(|job| &job.command)) {
+    for command in commands {
         app.out.talk(format!("  with the command: {command}"));
     }
-    app.out.talk(match package.kind() {
-        Kind::Oci => "warning: an OCI image is published as it is, with every file in its layers",
-        Kind::Files | Kind::War | Kind::Jar => {
-            "Passwords in source files are not recognised: leave such files out with --omit."
-        }
-    });
     terminal::confirm(
         "Offer it to every user of this city, and of cities whose treaty allows apps?",
         args.yes,
@@ -104,6 +104,31 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
         entry.city, entry.name
     ));
     app.out.data(&entry, |entry| rows(std::slice::from_ref(entry)))
+}
+
+/// Refuses to publish a password in a command or in PHP's settings, which the entry contains.
+fn check_commands(source: &Application, commands: &[&String]) -> Result<()> {
+    let program = &source.spec.program;
+    let workers = program.services.values().filter_map(|service| service.command.as_ref());
+    let settings = program.php_settings.iter().map(|(name, value)| format!("{name} = '{value}'"));
+    let mut texts =
+        commands.iter().map(ToString::to_string).chain(workers.map(|words| words.join(" "))).chain(settings);
+    if !texts.any(|text| has_password(&text)) {
+        return Ok(());
+    }
+    let name = &source.name;
+    Err(CliError::usage(format!("a command, cron job or PHP setting of {name} seems to hold a password"))
+        .because("the catalog shows these, but not the values of variables")
+        .remedy(format!("use a variable in its place, and set that: scpctl app env {name} --set PASSWORD")))
+}
+
+/// The files and directories that a persistent application has added to its package.
+async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
+    if source.spec.persistent_share.is_none() {
+        return Ok(Vec::new());
+    }
+    let changes = persistent::changes(source, app).await?;
+    Ok(changes.into_iter().filter(|it| it.change == ChangeKind::Added).map(|it| it.path).collect())
 }
 
 fn summary(omitted: &[Omitted]) -> Vec<String> {

@@ -106,7 +106,7 @@ fn rows(changes: &[FileChange]) -> String {
     table(["CHANGE", "FILES", "SIZE", "PATH"], changes.iter().map(row))
 }
 
-async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> {
+pub async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> {
     if found.spec.persistent_share.is_none() {
         return Err(CliError::usage(format!(
             "{} is not persistent, so only its shared directories last",

@@ -160,6 +160,7 @@ impl Args {
             runtime: self.runtime.clone(),
             packages: Some(self.package.clone()).filter(|all| !all.is_empty()),
             command: self.command.clone(),
+            staff_only: self.staff.change(),
             instances: self.instances,
             memory_mib: self.memory,
             vcpus: self.vcpus,

@@ -89,6 +89,11 @@ impl Shown for v1::App {
                 "private files allowed",
                 self.serving.as_ref().map(|it| it.allowed.join(", ")).unwrap_or_default(),
             ),
+            (
+                "closed paths",
+                Vec::from_iter(program.closed_paths.iter().map(|path| path.patterns.join(" with ")))
+                    .join(", "),
+            ),
             ("health check", program.health_check.clone().unwrap_or_else(|| "automatic".into())),
             (
                 if self.services.is_empty() { "each instance" } else { "service default" },

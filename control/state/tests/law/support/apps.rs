@@ -8,7 +8,7 @@ use scp_model::{
         App, Binding, CronJob, InstanceKey, Mount, Program, Runtime, Scale, Template,
         order::{InstanceFact, InstanceRun, Load},
         persistence::{Conflicts, FileAccess, Persistence},
-        serving::Serving,
+        serving::{ClosedPath, Serving},
         settings::{
             Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailOauth, MailRelay, WildcardOrder,
         },
@@ -204,6 +204,9 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         serving: line
             .setting("allow")
             .map(|path| Serving { allowed: [path.into()].into(), ..Serving::default() }),
+        closed_paths: Vec::from_iter(
+            line.setting("closed").map(|path| ClosedPath { patterns: vec![path.into()], except: None }),
+        ),
         stated: line.setting("allow").map(|_| ("allow_private".into(), String::new())).into_iter().collect(),
         ..Program::default()
     };

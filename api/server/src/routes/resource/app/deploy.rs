@@ -202,6 +202,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         vcpus: body.vcpus,
         env: body.env.clone(),
         compose: body.compose.clone().unwrap_or_default(),
+        staff_only: body.staff_only.clone(),
         databases: database.map(|it| vec![it]),
         shared: body.shared.as_ref().map(shared),
         routes: Some(body.routes.clone()).filter(|all| !all.is_empty()),

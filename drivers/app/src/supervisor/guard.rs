@@ -1,0 +1,217 @@
+//! Decides which requests and files the front server denies: closed paths, and files that are private by their content.
+//!
+//! A file is checked when it is about to be sent, so it does not matter whether the package or the application brought it.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs::File,
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::{ffi::OsStrExt, fs::MetadataExt},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use hyper::{HeaderMap, header};
+use percent_encoding::percent_decode_str;
+use scp_model::app::{
+    CODE_DIR, Runtime,
+    order::Work,
+    serving::{ClosedPath, Serving},
+};
+use scp_package::{
+    private::{by_content, is_archive, is_public_format, is_script, read_head},
+    restrictions::ClosedPaths,
+};
+use tokio::{sync::Mutex, task::spawn_blocking};
+
+use super::{Instance, static_files::OpenFile};
+use crate::{
+    filesystem::Filesystem,
+    job::Job,
+    runtime::{FILE_HEADER, WebServer, private::in_package, url_path},
+    tool::Context,
+    tree::Tree,
+};
+
+/// Maximum number of files whose verdicts are remembered.
+const VERDICTS_MAX: usize = 4096;
+
+/// A version of a file: its path, inode, size, and time of change.
+type Version = (PathBuf, u64, u64, i64, i64);
+
+pub(super) struct Guard {
+    instance: Arc<Instance>,
+    root: Arc<Tree>,
+    serving: Serving,
+    closed: ClosedPaths,
+    prefix: String,
+    /// Whether each file is private.
+    verdicts: Mutex<BTreeMap<Version, bool>>,
+    /// Held while an archive is inspected, to bound the load that visitors can cause.
+    inspection: Mutex<()>,
+}
+
+/// The release's closed paths. One without any may have been pushed before they were detected, so its package is searched.
+pub(super) async fn closed_paths(instance: &Instance, files: &Filesystem) -> io::Result<Vec<ClosedPath>> {
+    let (spec, program) = (&instance.spec, &instance.spec.order.program);
+    let has_package = spec.order.work == Work::Web && program.runtime != Runtime::Oci;
+    if !program.closed_paths.is_empty() || !has_package || spec.order.own_service().is_some() {
+        return Ok(program.closed_paths.clone());
+    }
+    let document_root = program.document_root.clone();
+    let find = Job::FindUnusedPaths { package: files.package.clone(), document_root, owner: spec.owner() };
+    Ok(serde_json::from_str(
+        &find.run(&spec.config).await.context("cannot read the package's access rules")?,
+    )?)
+}
+
+impl Guard {
+    pub(super) fn new(instance: &Arc<Instance>, root: Arc<Tree>, closed: &[ClosedPath]) -> io::Result<Self> {
+        let program = &instance.spec.order.program;
+        Ok(Self {
+            instance: instance.clone(),
+            root,
+            serving: program.serving.clone().unwrap_or_default(),
+            closed: ClosedPaths::new(closed).map_err(io::Error::other)?,
+            prefix: url_path(&program.prefix)?,
+            verdicts: Mutex::default(),
+            inspection: Mutex::default(),
+        })
+    }
+
+    /// Whether a URL's path is closed, in any of the ways in which servers read it.
+    pub(super) fn closes(&self, encoded: &str) -> bool {
+        if self.closed.is_empty() {
+            return false;
+        }
+        let decoded = percent_decode_str(encoded).decode_utf8_lossy();
+        let mut forms =
+            vec![decoded.to_string(), normalised(&decoded), normalised(&without_parameters(encoded))];
+        // Apache runs `/a.php` for `/a.php/more`.
+        let script = forms[1].split_once(".php/").map(|(start, _)| format!("{start}.php"));
+        forms.extend(script);
+
+        // The former server may have had the application at its root, or below the prefix.
+        let is_closed = |path: &str| !path.is_empty() && self.closed.contains(path);
+        forms.iter().any(|path| is_closed(path) || path.strip_prefix(&self.prefix).is_some_and(is_closed))
+    }
+
+    /// Whether the response of the platform's web server to a request for `url` is a private file.
+    pub(super) async fn denies_response(
+        &self,
+        server: &WebServer,
+        url: &str,
+        headers: &mut HeaderMap,
+    ) -> bool {
+        match server {
+            WebServer::Apache(directories) => {
+                let Some(file) = headers.remove(FILE_HEADER) else { return false };
+                let file: Vec<u8> = percent_encoding::percent_decode(file.as_bytes()).collect();
+                let file = Path::new(OsStr::from_bytes(&file));
+                let real = directories
+                    .iter()
+                    .find_map(|it| Some(Path::new(&it.dir).join(file.strip_prefix(&it.served).ok()?)));
+                self.denies_file(real.as_deref().unwrap_or(file)).await
+            }
+            // Tomcat gives an ETag to the files that it sends as they are.
+            WebServer::Tomcat(prefix) if headers.contains_key(header::ETAG) => {
+                let path = normalised(&without_parameters(url));
+                let file = format!("{CODE_DIR}{}", path.strip_prefix(prefix).unwrap_or(&path));
+                !file.ends_with(".jsp") && self.denies_file(file.as_ref()).await
+            }
+            WebServer::Tomcat(_) | WebServer::Own => false,
+        }
+    }
+
+    /// Whether a file of the sandbox is private by its content. One that exists and cannot be checked is.
+    pub(super) async fn denies_file(&self, path: &Path) -> bool {
+        let name = path.to_string_lossy();
+        if is_public_format(&name) || self.serving.allows(in_package(&name)) {
+            return false;
+        }
+        match self.is_private(path).await {
+            Ok(is_private) => is_private,
+            Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::IsADirectory].contains(&error.kind()) => {
+                false
+            }
+            Err(error) => {
+                self.instance
+                    .log
+                    .note(&format!("{name:?} is not served, because it cannot be checked: {error}"));
+                true
+            }
+        }
+    }
+
+    async fn is_private(&self, path: &Path) -> io::Result<bool> {
+        let (root, own_path) = (self.root.clone(), path.to_owned());
+        let open = move || {
+            let file = root.file(&own_path)?;
+            let found = file.metadata()?;
+            let version = (own_path, found.ino(), found.len(), found.ctime(), found.ctime_nsec());
+            io::Result::Ok((Arc::new(OpenFile::new(file)), version))
+        };
+        let (file, version) = spawn_blocking(open).await??;
+        if let Some(known) = self.verdicts.lock().await.get(&version) {
+            return Ok(*known);
+        }
+
+        let name = in_package(&path.to_string_lossy()).to_owned();
+        let (own_file, own_name) = (file.clone(), name.clone());
+        let classify = move || {
+            let head = read_head(own_file.file())?;
+            io::Result::Ok((!is_archive(&head)).then(|| by_content(&own_name, &head).is_some()))
+        };
+        let is_private = match spawn_blocking(classify).await?? {
+            _ if is_script(&name) => true,
+            Some(is_private) => is_private,
+            None => self.inspect_archive(&name, file.file(), &version).await?,
+        };
+        if is_private {
+            let remedy = "To serve such a file, push with --allow-private PATH";
+            self.instance.log.note(&format!("{name:?} looks private, and is not served. {remedy}"));
+        }
+
+        let mut verdicts = self.verdicts.lock().await;
+        if verdicts.len() == VERDICTS_MAX {
+            verdicts.clear();
+        }
+        verdicts.insert(version, is_private);
+        Ok(is_private)
+    }
+
+    async fn inspect_archive(&self, name: &str, file: &File, version: &Version) -> io::Result<bool> {
+        let _turn = self.inspection.lock().await;
+        if let Some(known) = self.verdicts.lock().await.get(version) {
+            return Ok(*known);
+        }
+        let spec = &self.instance.spec;
+        let file = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into();
+        let inspect = Job::InspectArchive { file, name: name.to_owned(), owner: spec.owner() };
+        Ok(inspect.run(&spec.config).await? != "false")
+    }
+}
+
+/// Decodes a path without the parameters of its segments, such as `;jsessionid=1`, as Java's servers do.
+fn without_parameters(encoded: &str) -> String {
+    let segments: Vec<&str> = encoded.split('/').filter_map(|segment| segment.split(';').next()).collect();
+    percent_decode_str(&segments.join("/")).decode_utf8_lossy().into_owned()
+}
+
+/// Resolves `.`, `..` and repeated slashes.
+fn normalised(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            name => segments.push(name),
+        }
+    }
+    let is_directory = !segments.is_empty() && ["/", "/.", "/.."].iter().any(|end| path.ends_with(end));
+    format!("/{}{}", segments.join("/"), if is_directory { "/" } else { "" })
+}

@@ -1,0 +1,57 @@
+//! Lets a process see each visitor's address as its peer, so that no visitor passes a rule for localhost or a private network.
+//!
+//! The front server connects to the process from the visitor's address, with `IP_TRANSPARENT`. A routing rule in the
+//! instance's namespace returns the replies to the front server, instead of sending them to that address.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+};
+
+use hyper::HeaderMap;
+use scp_model::app::{InstanceKey, order::EnsureInstance, service::variables};
+
+use crate::network::ip;
+
+/// The routing table that delivers everything locally.
+const TABLE: u8 = 100;
+/// Stands for a visitor whose address cannot be used, as with IPv6, on which many processes do not listen. It once was
+/// the address of 6to4 relays, so it is neither assigned nor private.
+const STAND_IN: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
+
+/// Sets the rule for the replies of the process that listens at this address.
+pub(crate) async fn route_replies(key: InstanceKey, process: SocketAddrV4) -> io::Result<()> {
+    let name = key.namespace();
+    let replies = format!("from {} ipproto tcp sport {}", process.ip(), process.port());
+
+    ip(&format!("-n {name} route replace local default dev lo table {TABLE}")).await?;
+    ip(&format!("-n {name} rule flush table {TABLE}")).await?;
+    ip(&format!("-n {name} rule add {replies} table {TABLE}")).await.map(drop)
+}
+
+/// Whether a Compose service is set up to be behind a proxy, as by `TRUSTED_PROXIES`. It then reads `X-Forwarded-For`
+/// and `X-Forwarded-Proto`, but only from a peer in Docker's network.
+pub(crate) fn names_trusted_proxies(order: &EnsureInstance) -> bool {
+    variables(&order.env, order.service.as_ref()).into_iter().any(|(name, value)| {
+        let name = name.to_ascii_uppercase();
+        !value.is_empty()
+            && (name.contains("TRUST") && name.contains("PROX") || name == "FORWARDED_ALLOW_IPS")
+    })
+}
+
+/// The address from which a request is sent to the process at `target`. It is `None` for the platform's checks and the
+/// application's requests to itself, which come from the instance.
+pub(crate) fn source(headers: &HeaderMap, target: Ipv4Addr) -> Option<Ipv4Addr> {
+    let stated = headers.get("x-forwarded-for")?.to_str().ok().and_then(|text| text.parse::<IpAddr>().ok());
+    match stated.map(|address| address.to_canonical()) {
+        Some(address) if address.is_loopback() => None,
+        // A service would look for a neighbour with this address on the bridge.
+        Some(IpAddr::V4(address)) if address.octets()[..3] == target.octets()[..3] => Some(STAND_IN),
+        Some(IpAddr::V4(address))
+            if !(address.is_unspecified() || address.is_multicast() || address.is_broadcast()) =>
+        {
+            Some(address)
+        }
+        Some(_) | None => Some(STAND_IN),
+    }
+}

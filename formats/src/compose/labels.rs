@@ -1,0 +1,164 @@
+//! The access rules that a service's labels give to a proxy: Traefik, or Caddy. Neither runs here.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use regex::{Regex, escape};
+use scp_model::app::serving::ClosedPath;
+
+use super::{Map, Place, Project, Reader, report::items, yaml::Value};
+use crate::{
+    detect::index::pattern,
+    restrictions::{Admits, Scope, from_pcre, matching},
+};
+
+/// Kinds of Traefik's middlewares that admit every client.
+const OPEN_KINDS: &str = "addprefix buffering circuitbreaker compress contenttype errors headers inflightreq ratelimit \
+    redirectregex redirectscheme replacepath replacepathregex retry stripprefix stripprefixregex";
+/// Maximum number of chains of middlewares that are followed.
+const CHAINS_MAX: usize = 16;
+
+/// The name of a middleware that is defined elsewhere, and evidently admits every client.
+static OPEN_NAME: LazyLock<Regex> =
+    LazyLock::new(|| pattern("redirect|header|compress|gzip|hsts|rate-?limit"));
+/// A label of Traefik 1 or Caddy that restricts access.
+static SITE_RULE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"^traefik\..*frontend\.(auth|whitelist)|^caddy.*\.(\d+_)?(basic_?auth|forward_auth|authorize|abort|respond|remote_ip|client_ip)",
+    )
+});
+static PATH: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\bPath(Prefix|Regexp)?\(((?:\s*[`\x22][^`\x22]*[`\x22]\s*,?)+)\)"));
+
+/// A service's labels for proxies, by their names in lower case.
+pub(super) type Labels = BTreeMap<String, (Place, String)>;
+
+impl Reader<'_> {
+    /// Collects the labels for proxies. A service without any keeps its key, which is then reported as ignored.
+    pub(super) fn labels(&mut self, keys: &mut Map) -> Labels {
+        let mut labels = Labels::new();
+        for item in items(keys.remove("label_file")) {
+            match self.file(item.text().unwrap_or_default()) {
+                Ok(text) => labels.extend(text.lines().map(|line| entry(&item.place, line))),
+                Err(error) => {
+                    self.report.refuse(&item.place, error.message, "Put the file beside the Compose file")
+                }
+            }
+        }
+
+        let of_swarm = match keys.get("deploy").map(|deploy| &deploy.value) {
+            Some(Value::Map(deploy)) => deploy.get("labels"),
+            _ => None,
+        };
+        for node in of_swarm.into_iter().chain(keys.get("labels")) {
+            match &node.value {
+                Value::List(list) => {
+                    labels
+                        .extend(list.iter().map(|item| entry(&item.place, item.text().unwrap_or_default())));
+                }
+                Value::Map(map) => labels.extend(map.iter().map(|(name, value)| {
+                    entry(&value.place, &format!("{name}={}", value.text().unwrap_or_default()))
+                })),
+                Value::Null | Value::Text(_) => {}
+            }
+        }
+
+        labels.retain(|name, _| name.starts_with("traefik.") || name.starts_with("caddy"));
+        if !labels.is_empty() {
+            keys.remove("labels");
+        }
+        labels
+    }
+}
+
+fn entry(place: &Place, line: &str) -> (String, (Place, String)) {
+    let (name, value) = line.split_once('=').unwrap_or((line, ""));
+    (name.trim().to_lowercase(), (Place { key: "labels".into(), ..place.clone() }, value.trim().to_owned()))
+}
+
+impl Project {
+    /// Returns the paths that the labels of the routed service restrict, and refuses what cannot be closed.
+    pub(super) fn closed_paths(&mut self) -> Vec<ClosedPath> {
+        // Any service may define a middleware.
+        let all: Labels = self.services.values().flat_map(|service| service.labels.clone()).collect();
+        let routed = self.services.values().filter(|service| service.spec.http_port.is_some());
+        let mut paths = Vec::new();
+        for (name, (place, value)) in routed.flat_map(|service| &service.labels) {
+            for scope in scopes(name, value, &all) {
+                let (message, remedy) = scope.consequence();
+                match scope {
+                    Scope::Path { closed, .. } => {
+                        self.report.warn(place, message, remedy);
+                        paths.push(closed);
+                    }
+                    Scope::Site if self.is_staff_only => self.report.note(place, message),
+                    Scope::Site | Scope::Unknown => self.report.refuse(place, message, remedy),
+                }
+            }
+        }
+        paths
+    }
+}
+
+/// What one label restricts.
+fn scopes(name: &str, value: &str, all: &Labels) -> Vec<Scope> {
+    let router = name.strip_prefix("traefik.http.routers.").and_then(|rest| rest.split_once('.'));
+    match router {
+        Some((_, "rule")) if value.contains("ClientIP") => rule_scopes(value),
+        Some((router, "middlewares")) if restricts(value, all) => {
+            let rule = all.get(&format!("traefik.http.routers.{router}.rule"));
+            rule_scopes(rule.map_or("", |(_, rule)| rule))
+        }
+        None if SITE_RULE.is_match(name) => vec![Scope::Site],
+        Some(_) | None => Vec::new(),
+    }
+}
+
+/// Whether one of a list of middlewares restricts access. One that is not known does.
+fn restricts(list: &str, all: &Labels) -> bool {
+    let mut lists = vec![list];
+    for followed in 0..=CHAINS_MAX {
+        let Some(list) = lists.get(followed).map(|list| list.to_lowercase()) else { return false };
+        for middleware in list.split(',').filter_map(|name| name.trim().split('@').next()) {
+            let prefix = format!("traefik.http.middlewares.{middleware}.");
+            let mut is_known = middleware.is_empty();
+            for (label, (_, value)) in all {
+                match label.strip_prefix(&prefix).and_then(|rest| rest.split('.').next()) {
+                    None => continue,
+                    Some("chain") => lists.push(value),
+                    Some(kind) if OPEN_KINDS.split_whitespace().any(|open| open == kind) => {}
+                    Some(_) => return true,
+                }
+                is_known = true;
+            }
+            if !is_known && (!OPEN_NAME.is_match(middleware) || middleware.contains("auth")) {
+                return true;
+            }
+        }
+    }
+    true
+}
+
+/// The paths to which a router's rule applies.
+fn rule_scopes(rule: &str) -> Vec<Scope> {
+    let has_paths_only =
+        !rule.contains('!') && rule.split("||").all(|alternative| PATH.is_match(alternative));
+    if !has_paths_only {
+        return vec![Scope::Site];
+    }
+
+    let mut scopes = Vec::new();
+    for matcher in PATH.captures_iter(rule) {
+        for path in matcher[2].split(['`', '"']).skip(1).step_by(2) {
+            // Traefik 2 has patterns in braces. Close everything below the text before them.
+            let (literal, has_pattern) =
+                path.split_once('{').map_or((path, false), |(start, _)| (start, true));
+            let closed = match matcher.get(1).map(|kind| kind.as_str()) {
+                Some("Regexp") => from_pcre(path),
+                None if !has_pattern => matching(format!("^{}/?$", escape(literal))),
+                _ => matching(format!("^{}", escape(literal))),
+            };
+            scopes.push(Scope::of(path, closed, Admits::Some));
+        }
+    }
+    scopes
+}

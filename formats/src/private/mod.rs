@@ -1,0 +1,125 @@
+//! Recognises data, code and secrets, which are neither served nor published.
+//!
+//! A file is private by [its name](Private::by_name), or by its content. A push reports such files, and an instance's
+//! front server checks each file again when it is requested, so files that the application writes later are covered too.
+
+mod archive;
+mod password;
+mod publish;
+
+use std::io::{self, Read, Seek};
+
+use scp_model::app::{Program, Runtime, serving::Private};
+
+pub use self::{
+    archive::{is_archive, is_private_archive},
+    password::has_password,
+    publish::{Omitted, Privacy},
+};
+use crate::path;
+
+/// How much of a file is searched for a password.
+const HEAD_BYTES: u64 = 256 << 10;
+/// How much of a file is searched for the marks of a dump or a key. Documents may quote those further down.
+const MARK_BYTES: usize = 2048;
+/// Markers that dump programs write in their first lines.
+const DUMP_MARKS: [&str; 6] = [
+    "-- MySQL dump",
+    "-- MariaDB dump",
+    "-- phpMyAdmin SQL Dump",
+    "-- Adminer ",
+    "-- PostgreSQL database dump",
+    "-- PostgreSQL database cluster dump",
+];
+/// Extensions of programs for a server. Sending such a file instead of running it discloses its source.
+const SCRIPTS: &str = "php php3 php4 php5 php6 php7 php8 phtml pht phps phar pl pm cgi fcgi py pyc wsgi rb erb sh bash \
+    ps1 asp aspx ascx ashx asmx asa asax cshtml vbhtml cs vb cfm cfc jsp jspx jspf java";
+/// Extensions of files whose content is not inspected. Pages may quote a key or a dump, media files are too many to
+/// open, and documents and maps only look like archives and databases.
+const PUBLIC_EXTENSIONS: &str = "html htm js mjs map css svg png jpg jpeg gif webp avif ico woff woff2 ttf otf mp3 mp4 \
+    webm pdf docx xlsx xlsm pptx odt ods odp epub kmz apk gpkg mbtiles";
+/// Files of development tools. They are blocked from being served like other private files, but are not reported to the user.
+const UNREMARKABLE: &str =
+    ".htaccess .gitignore .gitkeep .keep .gitattributes .editorconfig web.config Staticfile Dockerfile";
+/// Directories of libraries, whose test keys and data files belong to their code.
+const LIBRARIES: [&str; 3] = ["vendor", "node_modules", "site-packages"];
+
+/// An open file.
+pub trait ReadSeek: Read + Seek {}
+
+impl<T: Read + Seek> ReadSeek for T {}
+
+fn is_listed(list: &str, word: &str) -> bool {
+    list.split_whitespace().any(|listed| listed == word)
+}
+
+pub(crate) fn is_in_library(name: &str) -> bool {
+    name.split('/').any(|part| LIBRARIES.contains(&part))
+}
+
+pub(crate) fn is_worth_naming(file: &str) -> bool {
+    !is_in_library(file) && !is_listed(UNREMARKABLE, path::file_name(file))
+}
+
+pub fn is_script(name: &str) -> bool {
+    is_listed(SCRIPTS, &path::extension(name))
+}
+
+/// Whether a file of this name is public, whatever its content.
+pub fn is_public_format(name: &str) -> bool {
+    is_listed(PUBLIC_EXTENSIONS, &path::extension(name))
+}
+
+/// Reads as much of a file as [`by_content`] and [`is_archive`] need.
+pub fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    file.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// Classifies a file other than an archive, for a server that would send it as it is.
+pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
+    let start = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
+    let first_word = start.trim_start_matches('\u{feff}').trim_start();
+    match () {
+        () if first_word.starts_with("<?php") || start.starts_with("#!/") => Some(Private::Script),
+        () if has_rows(&start) => Some(Private::Dump),
+        () if password::is_in_settings(name, head) => Some(Private::Password),
+        () => by_marks(head),
+    }
+}
+
+/// Recognises databases, keys, and the output of dump programs.
+fn by_marks(head: &[u8]) -> Option<Private> {
+    let head = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
+    let has_line = |is_it: fn(&str) -> bool| head.lines().any(is_it);
+    match () {
+        () if head.starts_with("SQLite format 3\0") => Some(Private::Database),
+        () if head.starts_with("PGDMP") => Some(Private::Dump),
+        () if has_line(|line| DUMP_MARKS.iter().any(|mark| line.starts_with(mark))) => Some(Private::Dump),
+        () if has_line(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY")) => {
+            Some(Private::Key)
+        }
+        () => None,
+    }
+}
+
+/// Whether a text is SQL with rows, although it may lack a dump program's header.
+fn has_rows(text: &str) -> bool {
+    let text = text.to_ascii_uppercase();
+    let begins = |start: &&str| text.lines().any(|line| line.starts_with(start));
+    ["CREATE TABLE ", "INSERT INTO "].iter().any(begins) && text.contains("INSERT INTO ")
+}
+
+/// Classifies any file by its content.
+pub(crate) fn inspect(name: &str, file: &mut dyn ReadSeek) -> io::Result<Option<Private>> {
+    let head = read_head(&mut *file)?;
+    Ok(if is_archive(&head) { archive::inspect(name, file) } else { by_content(name, &head) })
+}
+
+/// The directories whose files Apache or an instance's front server serves.
+pub fn served_directories(program: &Program) -> Vec<&str> {
+    let has_apache = matches!(program.runtime, Runtime::Php | Runtime::Static) && program.command.is_none();
+    let root = has_apache.then_some(&program.document_root);
+    program.static_dirs.values().chain(root).map(String::as_str).collect()
+}

@@ -1,0 +1,287 @@
+//! The locations of an nginx configuration that deny requests, or admit only some.
+
+use std::sync::LazyLock;
+
+use regex::{Regex, escape};
+use scp_model::app::serving::ClosedPath;
+
+use super::{Admits, CLOSED_PATHS_MAX, Scope, from_pcre, matching, with_exceptions};
+use crate::detect::index::pattern;
+
+const DEPTH_MAX: usize = 16;
+/// Maximum number of locations. Each is compared with all others.
+const LOCATIONS_MAX: usize = 3 * CLOSED_PATHS_MAX;
+const LOGINS: &str = "auth_basic auth_request auth_ldap auth_pam auth_jwt auth_gss auth_digest secure_link \
+    ssl_verify_client access_by_lua access_by_lua_block access_by_lua_file";
+const DENIALS: [&str; 5] = ["401", "403", "404", "410", "444"];
+
+/// A comment, a quoted text, a delimiter, or a word with the placeholders of templates.
+static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r#"#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?:\{\{.*?\}\}|\$\{\w+\}|\\.|[^\s{};])+|[{};]"#)
+});
+static ERB_CODE: LazyLock<Regex> = LazyLock::new(|| pattern(r"<%[^=].*?%>"));
+/// Conditions that turn away missing files and unwanted robots, and keep nothing private.
+static FILTER: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"^!?-[fde] |^\$(request_method|http_user_agent|\w*referer|\w*host|query_string|args|scheme|\w*(bad|bot|block)\w*)\b",
+    )
+});
+/// The name of an included file that probably holds an access rule.
+static ACCESS_FILE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"(?i)auth|allow|deny|acl|restrict|internal|intranet|whitelist|private|protect")
+});
+
+struct Directive {
+    name: String,
+    arguments: Vec<String>,
+    line: usize,
+    block: Vec<Directive>,
+}
+
+/// Returns `None` if the blocks are nested too deeply.
+fn parse(text: &str) -> Option<Vec<Directive>> {
+    let text = ERB_CODE.replace_all(text, "");
+    let breaks: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+    let new = |name: &str, line| Directive {
+        name: name.to_owned(),
+        arguments: Vec::new(),
+        line,
+        block: Vec::new(),
+    };
+    let mut open = vec![new("", 0)];
+    let mut current: Option<Directive> = None;
+    for token in TOKEN.find_iter(&text).filter(|token| !token.as_str().starts_with('#')) {
+        match (token.as_str(), &mut current) {
+            ("{", _) if open.len() == DEPTH_MAX => return None,
+            ("{", _) => open.push(current.take().unwrap_or_else(|| new("", 0))),
+            (";", _) => open.last_mut()?.block.extend(current.take()),
+            ("}", _) if open.len() > 1 => {
+                let mut closed = open.pop()?;
+                closed.block.extend(current.take());
+                open.last_mut()?.block.push(closed);
+            }
+            (word, Some(directive)) => {
+                directive.arguments.push(word.trim_matches(['"', '\'']).replace(r"\\", r"\"))
+            }
+            (word, None) => current = Some(new(word, breaks.partition_point(|at| *at < token.start()) + 1)),
+        }
+    }
+    open.pop().filter(|_| open.is_empty()).map(|top| top.block)
+}
+
+impl Directive {
+    fn first(&self) -> &str {
+        self.arguments.first().map_or("", String::as_str)
+    }
+
+    fn is(&self, name: &str, first: &str) -> bool {
+        self.name == name && self.first() == first
+    }
+
+    fn is_denial(&self) -> bool {
+        self.name == "return" && DENIALS.contains(&self.first())
+    }
+
+    /// The condition of an `if` that denies requests.
+    fn denying_condition(&self) -> Option<String> {
+        let joined = self.arguments.join(" ");
+        let condition = joined.strip_prefix('(')?.strip_suffix(')')?.trim();
+        let denies = self.name == "if" && self.block.iter().any(Self::is_denial);
+        (denies && !FILTER.is_match(condition)).then(|| condition.to_owned())
+    }
+
+    /// The paths that an `if` on the URL denies.
+    fn denied_urls(&self) -> Option<ClosedPath> {
+        let condition = self.denying_condition()?;
+        let test = condition.strip_prefix("$uri ").or(condition.strip_prefix("$request_uri "))?;
+        let (operator, operand) = test.split_once(' ')?;
+        Some(Location::new(operator, operand).filter(|_| ["=", "~", "~*"].contains(&operator))?.paths())
+    }
+}
+
+/// The first directive of a block that restricts all of the block's requests.
+fn restriction(block: &[Directive]) -> Option<(usize, Admits)> {
+    let is_open = |directive: &&Directive| !directive.is("allow", "all");
+    let denies_all = block.iter().take_while(is_open).find(|directive| directive.is("deny", "all"));
+    let has_guests = |directive: &Directive| directive.name == "allow" || directive.is("satisfy", "any");
+    let admits = if block.iter().any(has_guests) { Admits::Some } else { Admits::Nobody };
+
+    let admits_some = |directive: &&Directive| {
+        let is_login = LOGINS.split_whitespace().any(|login| login == directive.name);
+        let limits_methods = directive.name == "limit_except"
+            && restriction(&directive.block).is_some_and(|(_, admits)| admits == Admits::Some);
+        let has_condition = directive.denying_condition().is_some() && directive.denied_urls().is_none();
+        is_login && !["off", "optional"].contains(&directive.first()) || limits_methods || has_condition
+    };
+    let login = block.iter().find(admits_some).map(|directive| (directive.line, Admits::Some));
+    denies_all.map(|directive| (directive.line, admits)).or(login)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Exact,
+    /// A prefix that takes precedence over regular expressions.
+    FinalPrefix,
+    Prefix,
+    Regex,
+}
+
+struct Location {
+    kind: Kind,
+    path: String,
+}
+
+impl Location {
+    fn new(modifier: &str, path: &str) -> Option<Self> {
+        let (kind, flags) = match modifier {
+            "=" => (Kind::Exact, ""),
+            "^~" => (Kind::FinalPrefix, ""),
+            "" => (Kind::Prefix, ""),
+            "~" => (Kind::Regex, ""),
+            "~*" => (Kind::Regex, "(?i)"),
+            _ => return None,
+        };
+        Some(Self { kind, path: format!("{flags}{path}") })
+    }
+
+    /// Returns `None` for other directives, and for a named location, which no URL selects.
+    fn of(directive: &Directive) -> Option<Self> {
+        let joined = directive.arguments.concat();
+        let modifier =
+            ["=", "^~", "~*", "~", ""].into_iter().find(|modifier| joined.starts_with(modifier))?;
+        Self::new(modifier, &joined[modifier.len()..])
+            .filter(|_| directive.name == "location" && !joined.starts_with('@'))
+    }
+
+    fn paths(&self) -> ClosedPath {
+        match self.kind {
+            Kind::Exact => matching(format!("^{}$", escape(&self.path))),
+            Kind::FinalPrefix | Kind::Prefix => matching(format!("^{}", escape(&self.path))),
+            Kind::Regex => from_pcre(&self.path),
+        }
+    }
+
+    /// The pattern with which this location is an exception to another.
+    fn exception(&self) -> Option<String> {
+        let mut paths = self.paths();
+        paths.patterns.pop().filter(|_| paths.except.is_none())
+    }
+
+    /// Whether nginx prefers this location to a sibling, leaving aside the order of regular expressions.
+    fn overrides(&self, other: &Self) -> bool {
+        match (self.kind, other.kind) {
+            (_, Kind::Exact) | (Kind::Regex, _) | (Kind::Prefix, Kind::Regex) => false,
+            (Kind::Exact | Kind::FinalPrefix, Kind::Regex) => true,
+            (Kind::Exact, _) => self.path.starts_with(&other.path),
+            (Kind::Prefix | Kind::FinalPrefix, _) => {
+                self.path.starts_with(&other.path) && self.path != other.path
+            }
+        }
+    }
+}
+
+fn location_restriction(block: &[Directive]) -> Option<(usize, Admits)> {
+    let hides = block.iter().find(|directive| directive.is_denial() || directive.name == "internal");
+    let includes =
+        |directive: &&Directive| directive.name == "include" && ACCESS_FILE.is_match(directive.first());
+    let included = block.iter().find(includes).map(|directive| (directive.line, Admits::Some));
+    hides.map(|directive| (directive.line, Admits::Nobody)).or_else(|| restriction(block)).or(included)
+}
+
+fn opens(block: &[Directive]) -> bool {
+    block.iter().any(|directive| directive.is("allow", "all") || directive.is("auth_basic", "off"))
+}
+
+pub(super) fn read(text: &str) -> Vec<(Option<usize>, Scope)> {
+    let mut reader = Reader { found: Vec::new(), has_several_servers: false };
+    match parse(text).filter(|top| count(top, "location") <= LOCATIONS_MAX) {
+        Some(top) => {
+            reader.has_several_servers = count(&top, "server") > 1;
+            reader.server(&top);
+            reader.found
+        }
+        None => vec![(None, Scope::Unknown)],
+    }
+}
+
+/// The number of blocks with this name.
+fn count(block: &[Directive], name: &str) -> usize {
+    let own = |directive: &Directive| usize::from(directive.name == name && !directive.block.is_empty());
+    block.iter().map(|directive| own(directive) + count(&directive.block, name)).sum()
+}
+
+struct Reader {
+    found: Vec<(Option<usize>, Scope)>,
+    has_several_servers: bool,
+}
+
+impl Reader {
+    /// Reads a block outside all locations.
+    fn server(&mut self, block: &[Directive]) {
+        self.found.extend(restriction(block).map(|(line, _)| (Some(line), Scope::Site)));
+        self.locations(block, &[]);
+        for inner in block.iter().filter(|directive| ["http", "server"].contains(&&*directive.name)) {
+            self.server(&inner.block);
+        }
+    }
+
+    /// Reads the locations in a block. `outer` has the patterns of the locations around it.
+    fn locations(&mut self, block: &[Directive], outer: &[String]) {
+        let within = |paths: ClosedPath| ClosedPath { patterns: [outer, &paths.patterns].concat(), ..paths };
+        for directive in block {
+            let shown = directive.arguments.join(" ");
+            let scope = directive.denied_urls().map(|paths| Scope::of(&shown, within(paths), Admits::Some));
+            self.found.extend(scope.map(|scope| (Some(directive.line), scope)));
+        }
+
+        let siblings: Vec<(Location, &Directive)> =
+            block.iter().filter_map(|directive| Some((Location::of(directive)?, directive))).collect();
+        for (place, (location, directive)) in siblings.iter().enumerate() {
+            let paths = within(location.paths());
+            self.locations(&directive.block, &paths.patterns);
+
+            // Beside the application's server, another often answers only for certificates, and 404 otherwise.
+            let is_spare = self.has_several_servers
+                && location.path == "/"
+                && directive.block.iter().any(Directive::is_denial);
+            if let Some((line, admits)) = location_restriction(&directive.block).filter(|_| !is_spare) {
+                self.found.push((Some(line), scope(&siblings, place, paths, admits)));
+            }
+        }
+    }
+}
+
+/// The scope of the restricted location at `place`, without the paths for which nginx selects another location.
+fn scope(siblings: &[(Location, &Directive)], place: usize, paths: ClosedPath, admits: Admits) -> Scope {
+    let (location, directive) = &siblings[place];
+    if location.kind != Kind::Regex && (!location.path.starts_with('/') || location.path.contains(['$', '{']))
+    {
+        return Scope::Unknown;
+    }
+
+    let open_children = directive.block.iter().filter(|child| opens(&child.block));
+    let mut exceptions: Vec<String> =
+        open_children.filter_map(|child| Location::of(child)?.exception()).collect();
+    // nginx prefers a regular expression to a plain prefix, so `~ \.php$` bypasses a restricted directory. That is
+    // rarely meant, and is not repeated here. But clients of a running application may rely on it.
+    let mut bypasses = Vec::new();
+    for (other_place, (other, its)) in siblings.iter().enumerate() {
+        let is_regex = other.kind == Kind::Regex;
+        let is_earlier_regex = is_regex && location.kind == Kind::Regex && other_place < place;
+        let is_bypass = is_regex && location.kind == Kind::Prefix;
+        match () {
+            () if location_restriction(&its.block).is_some_and(|(_, admits)| admits == Admits::Nobody) => {}
+            () if other.overrides(location) || is_earlier_regex || is_bypass && opens(&its.block) => {
+                exceptions.extend(other.exception());
+            }
+            () if is_bypass => bypasses.extend(other.exception()),
+            () => {}
+        }
+    }
+
+    let mut scope = Scope::of(&directive.arguments.join(" "), with_exceptions(paths, exceptions), admits);
+    if let Scope::Path { unused, .. } = &mut scope {
+        *unused = unused.take().map(|unused| with_exceptions(unused, bypasses));
+    }
+    scope
+}

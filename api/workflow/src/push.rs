@@ -67,7 +67,7 @@ pub struct PushDatabase {
     pub extension: Option<String>,
     /// Settings of the engine.
     pub settings: BTreeMap<String, String>,
-    /// A dump that is imported if the database has no tables.
+    /// A dump to import. If the database has tables, the push is refused unless they came from this dump, or are to be replaced.
     pub dump: Option<Dump>,
 }
 

@@ -31,6 +31,9 @@ use std::{
     path::Path,
 };
 
+use scp_model::Digest;
+use sha2::{Digest as _, Sha256};
+
 pub use self::container::{read as unpack, read_from as unpack_from};
 pub use self::program::{ROOTS, postgres_program, program_name};
 use self::{
@@ -72,6 +75,9 @@ pub struct Report {
     pub notes: BTreeMap<String, usize>,
     /// The PostgreSQL extensions that the dump creates.
     pub extensions: BTreeSet<String>,
+    /// Identifies the selected database's statements and rows, whatever the file's compression and comments.
+    pub digest: Digest,
+    pub creates_tables: bool,
 }
 
 impl Report {
@@ -159,6 +165,7 @@ pub fn translate_sql(
         database: None,
         databases: BTreeSet::new(),
         has_content: false,
+        hasher: Sha256::new(),
     };
     while translation.step()? {}
     translation.finish()
@@ -177,11 +184,18 @@ struct Translation<'a> {
     /// The selected databases that have any content.
     databases: BTreeSet<String>,
     has_content: bool,
+    hasher: Sha256,
 }
 
 impl Translation<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), DumpError> {
         self.output.write_all(bytes).map_err(DumpError::Write)
+    }
+
+    fn hash(&mut self, original: &[u8]) {
+        if self.is_in_wanted_database() {
+            self.hasher.update(original);
+        }
     }
 
     /// Writes an empty line for each line that was consumed since `line`.
@@ -255,6 +269,7 @@ impl Translation<'_> {
         let is_wanted = self.is_in_wanted_database();
         let mut discarded = Report::default();
         let report = if is_wanted { &mut self.report } else { &mut discarded };
+        report.creates_tables |= statement.starts_any(&["CREATE TABLE", "CREATE UNLOGGED TABLE"]);
         let action = match self.options.engine {
             Engine::Postgres => self.postgres.adapt(statement, report),
             Engine::MariaDb => match self.sequences.adapt(statement) {
@@ -280,6 +295,7 @@ impl Translation<'_> {
 
     fn statement(&mut self, text: Vec<u8>, line: u64) -> Result<(), DumpError> {
         let (syntax, delimiter) = (self.script.syntax, self.script.delimiter.clone());
+        self.hash(&text);
         let mut statement = Statement::new(text, syntax);
         self.endings.see_statement(&statement, line);
         let action = self.action(&mut statement);
@@ -318,6 +334,7 @@ impl Translation<'_> {
         let mut is_sent = false;
         loop {
             let row = self.script.next_line()?.ok_or_else(truncated)?;
+            self.hash(&row);
             let is_end = matches!(&row[..], b"\\.\n" | b"\\.\r\n" | b"\\.");
             if let Some(command) = command.take().filter(|_| !is_end) {
                 self.write(&[&command[..], b";\n"].concat())?;
@@ -354,7 +371,7 @@ impl Translation<'_> {
         if !self.has_content && !self.endings.has_seen_ending() {
             return Err(DumpError::Empty);
         }
-        Ok(self.report)
+        Ok(Report { digest: Digest(self.hasher.finalize().into()), ..self.report })
     }
 }
 

@@ -219,3 +219,17 @@ fn a_backtick_is_no_quote_in_postgresql() {
     let sql = "CREATE x;\nSET sql_mode = `;\n";
     assert!(translated(sql, &options(Postgres)).is_ok());
 }
+
+fn report(sql: &str, engine: Engine) -> Report {
+    translate_sql(&mut sql.as_bytes(), &options(engine), &mut io::sink()).unwrap()
+}
+
+#[test]
+fn the_digest_depends_on_statements_and_rows_but_not_on_comments() {
+    let digest = |sql| report(sql, Postgres).digest;
+    let trial = digest("COPY t FROM stdin;\n1\n\\.\n");
+
+    assert_eq!(trial, digest("-- Monday\nCOPY t FROM stdin;\n1\n\\.\n"));
+    assert_ne!(trial, digest("COPY t FROM stdin;\n2\n\\.\n"));
+    assert_ne!(trial, digest("COPY u FROM stdin;\n1\n\\.\n"));
+}

@@ -43,6 +43,7 @@ const importDump = (database: Database) =>
       inner: innerField(database),
       only: advanced({ label: t("Database to take from a dump of several"), optional: true }),
       edited: advanced(checkboxField(t("Accept a dump without its usual last lines"))),
+      replace: advanced(checkboxField(t("Drop all tables of the database first"))),
     },
     command: (it) =>
       on(
@@ -52,12 +53,13 @@ const importDump = (database: Database) =>
         option("--database", it.inner),
         option("--only", it.only),
         !!it.edited && "--edited",
+        !!it.replace && "--replace-data",
       ),
     async run(it, context) {
       const file = await storeFile(database.project?.id, context);
       const dump_import: Api["DumpImport"] = {
         into: { name: database.id, database: it.inner || undefined },
-        dump: { file, name: it.file, only: it.only || undefined, edited: !!it.edited },
+        dump: { file, name: it.file, only: it.only || undefined, edited: !!it.edited, replace_data: !!it.replace },
       };
       const { notes } = await operate("/v1/operations", { dump_import }, context);
       return thenShow(report(t("The dump is imported."), notes));

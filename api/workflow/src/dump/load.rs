@@ -55,7 +55,7 @@ const MARIADB_PROGRAMS: &str = "SELECT 1 FROM information_schema.routines WHERE 
 pub enum Purpose {
     /// `scpctl db import`, into any database.
     Import,
-    /// The initial import by a push. It is skipped if the database already has tables.
+    /// The initial import by a push. If the database has tables, only the [recorded](super::record) dump is accepted, and changes nothing.
     Seed,
     /// The dump is part of a project import. The database was created for it, and also gets the database
     /// settings that the dump records.
@@ -83,7 +83,7 @@ impl Load {
         };
         context.say(&match report {
             Some(_) => format!("Imported {} into {}.", import.shown(), target.login.title()),
-            None => format!("{} is not imported: {} has tables.", import.shown(), target.login.name),
+            None => format!("{} was already imported into {}.", import.shown(), target.login.title()),
         });
         for (note, times) in report.unwrap_or_default().notes {
             context.say(&format!("  adapted: {note} ({})", count(times, "time")));
@@ -91,6 +91,10 @@ impl Load {
         let refused_settings =
             if self.purpose == Purpose::Restore { apply_settings(target)? } else { Vec::new() };
         Ok(Outcome { refused_settings, ..Outcome::default() })
+    }
+
+    fn needs_empty_database(&self) -> bool {
+        self.purpose != Purpose::Import && !self.dump.replace_data
     }
 
     fn has_reached(&self, checkpoint: &str) -> bool {
@@ -123,7 +127,7 @@ fn io_failed(error: io::Error) -> Error {
     Error::failed(format!("the import failed: {error}"))
 }
 
-/// The loading methods return `None` if they leave the database unchanged.
+/// The loading methods return `None` if the database already has the dump.
 impl Import<'_> {
     fn save(&self, value: &str) -> io::Result<()> {
         let publishes = self.load.purpose == Purpose::Import && [COMMITTING, DONE].contains(&value);
@@ -156,15 +160,19 @@ impl Import<'_> {
             // have reached a replica. Commit a trivial change, which waits for replication.
             target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
         } else if !load.has_reached(DONE) {
-            if load.purpose != Purpose::Import && !target.query(POSTGRES_TABLES)?.is_empty() {
-                return Ok(None);
-            }
             report = self.check()?;
+            if load.needs_empty_database() && !target.query(POSTGRES_TABLES)?.is_empty() {
+                return self.check_is_recorded(&report).map(|()| None);
+            }
             self.announce();
-            let first = load.attempt.map(|it| {
-                format!("{ENDS_WITH_CLIENT}; SET application_name = {}; CREATE SCHEMA {marker}", session(it))
-            });
-            self.send_to_postgres(&first.unwrap_or_default(), &report.extensions, || self.save(COMMITTING))?;
+            let first = [
+                load.attempt.map(|it| format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(it))),
+                load.dump.replace_data.then(|| "DROP OWNED BY CURRENT_USER".to_owned()),
+                load.attempt.map(|_| format!("CREATE SCHEMA {marker}")),
+                self.record_statement(&report)?,
+            ];
+            let first = first.into_iter().flatten().collect::<Vec<_>>().join("; ");
+            self.send_to_postgres(&first, &report.extensions, || self.save(COMMITTING))?;
         }
         self.save(DONE).map_err(io_failed)?;
         if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
@@ -195,17 +203,20 @@ impl Import<'_> {
             None => {}
         }
         let is_seed = load.purpose != Purpose::Import;
-        if is_seed && !self.has_no_tables()? {
-            return Ok(None);
-        }
         let report = self.check()?;
+        if load.needs_empty_database() && !self.has_no_tables()? {
+            return self.check_is_recorded(&report).map(|()| None);
+        }
         self.announce();
+        if load.dump.replace_data {
+            self.clear()?;
+        }
         let is_empty = is_seed
             || load.attempt.is_some()
                 && target.query(&contents).map_err(|it| it.because(NOTHING))?.is_empty();
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
         let first = load.attempt.map(|it| format!("DO GET_LOCK('{}', 0);", session(it))).unwrap_or_default();
-        if is_seed { self.seed_mariadb(&first) } else { self.send_to_mariadb(&first) }?;
+        if is_seed { self.seed_mariadb(&first, &report) } else { self.fill_mariadb(&first, &report) }?;
         self.save(DONE).map(|()| Some(report)).map_err(io_failed)
     }
 
@@ -219,17 +230,20 @@ impl Import<'_> {
             // Do not clear the partial import, because users may have written to the database since.
             _ if is_partial => Err(Error::failed(format!("an earlier import into {name} was interrupted"))
                 .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
-                .remedy(format!(
-                    "drop all its tables and push again. If it holds nothing else, delete it instead: scpctl db delete {name}"
-                ))),
+                .remedy("to drop all its tables and import the dump, repeat the command with --replace-data")),
             _ => Ok(tables.lines().all(|table| table == MARKER)),
         }
     }
 
+    fn fill_mariadb(&self, first: &str, report: &Report) -> Result<()> {
+        self.send_to_mariadb(first)?;
+        self.record_statement(report)?.map_or(Ok(()), |sql| self.target.query(&sql).map(drop))
+    }
+
     /// Loads an application's initial dump into a MariaDB database. A failed load leaves the database without tables.
-    fn seed_mariadb(&self, first: &str) -> Result<()> {
+    fn seed_mariadb(&self, first: &str, report: &Report) -> Result<()> {
         self.target.query(&format!("CREATE TABLE IF NOT EXISTS {MARKER} (id INT PRIMARY KEY)"))?;
-        self.send_to_mariadb(first).map_err(|mut error| {
+        self.fill_mariadb(first, report).map_err(|mut error| {
             if self.clear().is_ok() {
                 error.why.retain(|why| why != INCOMPLETE);
                 error.why.push("nothing of the dump remains, so the command can be repeated".into());

@@ -5,6 +5,7 @@ mod exact;
 mod export;
 mod load;
 mod programs;
+mod record;
 mod send;
 
 use std::time::Duration;
@@ -44,6 +45,9 @@ pub struct Dump {
     pub only: Option<String>,
     /// Accept a dump without its usual last lines.
     pub edited: bool,
+    /// Drop all tables and other objects of the logical database before the import.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replace_data: bool,
 }
 
 /// A managed database, and how to log in to it.
@@ -53,7 +57,7 @@ pub struct DatabaseLogin {
     /// The database's id or name.
     pub name: String,
     pub project: Option<String>,
-    /// The logical database to use. Default: the first.
+    /// The logical database to use. Default: the first, and in an export all that have contents.
     pub database: Option<String>,
     /// The user to log in as. Default: the first user.
     pub user: Option<String>,

@@ -157,6 +157,11 @@ export const texts = {
   Disconnect: ["Desligar", "Desconectar", "Αποσύνδεση"],
   Download: ["Transferir", "Descargar", "Λήψη"],
   "Download {name}": ["Transferir {name}", "Descargar {name}", "Λήψη {name}"],
+  "Drop all tables of the database first": [
+    "Eliminar primeiro todas as tabelas da base de dados",
+    "Eliminar antes todas las tablas de la base de datos",
+    "Να διαγραφούν πρώτα όλοι οι πίνακες της βάσης δεδομένων",
+  ],
   "Dump in the archive": ["Dump incluído no arquivo", "Volcado incluido en el archivo", "Dump μέσα στο πακέτο"],
   Edit: ["Editar", "Editar", "Επεξεργασία"],
   "Empty: the key of the first connection is trusted.": [

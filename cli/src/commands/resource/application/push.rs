@@ -51,9 +51,12 @@ pub struct Args {
     /// mysql or postgres to create a database, or the name of an existing one
     #[arg(long, value_name = "ENGINE|NAME")]
     db: Vec<scp_package::Database>,
-    /// A dump to import, if the database has no tables
+    /// A dump to import; a database with tables accepts only the dump that they came from
     #[arg(long, value_name = "DUMP")]
     import: Option<PathBuf>,
+    /// Drop all tables and other objects of the database, and import the dump in their place
+    #[arg(long, requires = "import")]
+    replace_data: bool,
     #[command(flatten)]
     binding: BindOptions,
     #[command(flatten)]
@@ -233,6 +236,7 @@ impl Args {
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let (dump, _spooled) = args.import.as_deref().map(dumps::open).transpose()?.unzip();
+let dump = dump.map(|dump| Dump { replace_data: args.replace_data, ..dump });
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
     let prepared = scp_package::prepare(&request)?;

@@ -47,9 +47,15 @@ pub struct Target {
     /// mysql or postgres to create a database, or the name of an existing one [default: a new one of each engine that it needs]
     #[arg(long, value_name = "ENGINE|NAME")]
     db: Option<scp_package::Database>,
-    /// A dump to import, if the database has no tables
+    /// A dump to import; a database with tables accepts only the dump that they came from
     #[arg(long, value_name = "DUMP")]
     import: Option<PathBuf>,
+    /// Drop all tables and other objects of the database, and import the dump in their place
+    #[arg(long, requires = "import")]
+    replace_data: bool,
+    /// Name of the application's database user; a role of a PostgreSQL dump has only its grants [default: APP-app]
+    #[arg(long, value_name = "USER")]
+    db_user: Option<String>,
     #[command(flatten)]
     database: DatabaseOptions,
     /// An environment variable
@@ -229,7 +235,10 @@ impl Target {
         mut dump: Option<Dump>,
     ) -> Result<Vec<PushDatabase>> {
         let stated = self.db.clone().unwrap_or_default();
-        let has_flags = self.db.is_some() || self.import.is_some() || !self.database.db_setting.is_empty();
+        let has_flags = self.db.is_some()
+            || self.import.is_some()
+            || self.db_user.is_some()
+            || !self.database.db_setting.is_empty();
         let is_needed = |engine: Engine| needed.iter().any(|it| it.engine == engine.word());
         if has_flags && needed.is_empty() || stated.engine.is_some_and(|engine| !is_needed(engine)) {
             let engines: Vec<&str> = needed.iter().map(|it| it.engine.as_str()).collect();
@@ -256,7 +265,12 @@ impl Target {
             let database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
                 Some(engine).filter(|_| named.is_none()),
-                BindOptions { db_name, any_login: Some(it.any_login), scheme: it.scheme.clone() },
+                BindOptions {
+                    db_name,
+                    db_user: self.db_user.clone().filter(|_| is_flagged),
+                    any_login: Some(it.any_login),
+                    scheme: it.scheme.clone(),
+                },
                 DatabaseOptions { db_setting, ..self.database },
             );
             wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), ..database });
@@ -267,6 +281,7 @@ impl Target {
     /// Creates the application, or rolls out a release of it. An existing one keeps its bindings, variables, routes and size.
     pub async fn deploy(&self, blueprint: Blueprint, project: Option<String>, app: &App) -> Result<()> {
         let (dump, _spooled) = self.import.as_deref().map(dumps::open).transpose()?.unzip();
+        let dump = dump.map(|dump| Dump { replace_data: self.replace_data, ..dump });
         push::require_runtime(&blueprint.program, app).await?;
         let name = blueprint.name;
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;

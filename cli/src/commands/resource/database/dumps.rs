@@ -35,6 +35,9 @@ pub struct Import {
     /// Accept a dump without its usual last lines, because you have edited or written it
     #[arg(long)]
     edited: bool,
+    /// Drop all tables and other objects of that database first
+    #[arg(long)]
+    replace_data: bool,
     /// Run the engine's client on this machine; the servers then store no dump, and Ctrl-C ends the work
     #[arg(long)]
     direct: bool,
@@ -85,7 +88,7 @@ async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<
 pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
     let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
-    let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
+    let dump = Dump { only: args.only.clone(), edited: args.edited, replace_data: args.replace_data, ..dump };
     // Fail if another operation is running on this database, even if this import will run locally. A dry run
     // with an empty password detects that, because the server checks for conflicts before the password.
     let trial = DumpImport {

@@ -3,7 +3,16 @@ import { send, url, withKey } from "../api/client";
 import { useItems } from "../api/hooks";
 import type { Api, Database } from "../api/types";
 import { fileArgument, on, option } from "../forms/command";
-import { action, advanced, checkboxField, destructive, fileField, selectField, thenShow } from "../forms/model";
+import {
+  action,
+  advanced,
+  type Choice,
+  checkboxField,
+  destructive,
+  fileField,
+  selectField,
+  thenShow,
+} from "../forms/model";
 import { operate, report, storeFile } from "../forms/operation";
 import { t } from "../i18n";
 import { store, useStore } from "../store";
@@ -16,12 +25,11 @@ type Operation = Api["Operation"];
 const FILE_KEPT_MS = 86_400_000;
 const deleted = store<string[]>([]);
 
-const innerField = ({ databases }: Database) =>
-  databases.length > 1 &&
-  selectField(
-    t("Database"),
-    databases.map((value) => ({ value, text: value })),
-  );
+const innerField = ({ databases }: Database, ...first: Choice[]) =>
+  databases.length > 1 && {
+    ...selectField(t("Database"), [...first, ...databases.map((value) => ({ value, text: value }))]),
+    optional: first.length > 0,
+  };
 const fileName = (database: Database) => `${database.name}.${database.engine === "mysql" ? "sql" : "dump"}`;
 const fileOf = (it: Operation) => (it.report.result as { file?: string } | undefined)?.file;
 
@@ -71,7 +79,7 @@ const exportDump = (database: Database) =>
     title: `${t("Export a dump")}: ${database.name}`,
     intro: t("The database keeps running. Only you can download the dump, for up to a day."),
     manual: "operating/dumps",
-    fields: { inner: innerField(database) },
+    fields: { inner: innerField(database, { value: "", text: t("All") }) },
     command: ({ inner }) => on("db export", database, fileName(database), option("--database", inner)),
     async run({ inner }, context) {
       const dump_export: Api["DumpExport"] = { from: { name: database.id, database: inner || undefined } };

@@ -13,7 +13,7 @@ use tokio::{net::TcpListener, runtime::Handle};
 use super::{
     exact,
     load::{SETTING_COMMENT, postgres_settings},
-    programs::{self, Target},
+    programs::{self, Login, Target},
 };
 use crate::{Error, Result};
 
@@ -32,10 +32,57 @@ const DUMP_SETTINGS: &str = "
 
 pub(crate) fn write(target: &Target) -> Result<()> {
     let output = &target.context.output().map_err(io_failed)?;
+    let has_choice = !target.login.is_database_stated && target.login.databases.len() > 1;
+    let logins = if has_choice { target.databases_with_contents()? } else { Vec::new() };
+    if logins.len() > 1 {
+        return export_several(target, &logins, output);
+    }
+
+    let target = &Target { login: logins.first().unwrap_or(target.login), ..*target };
     match target.login.engine {
         Engine::Postgres => export_postgres(target, output),
         Engine::MariaDb => export_mariadb(target, output),
     }
+}
+
+/// Writes several logical databases as plain SQL. One more header and trailer let an import detect a dump that was truncated between two of them.
+fn export_several(target: &Target, logins: &[Login], mut output: &File) -> Result<()> {
+    let engine = target.login.engine;
+    let (header, trailer) = match engine {
+        Engine::Postgres => ("PostgreSQL database cluster dump", "PostgreSQL database cluster dump complete"),
+        Engine::MariaDb => ("MariaDB dump 10.19 of several databases", "Dump completed"),
+    };
+
+    writeln!(output, "-- {header}").map_err(io_failed)?;
+    for login in logins {
+        let (target, name) = (&Target { login, ..*target }, &login.database);
+        match engine {
+            Engine::Postgres => {
+                let definition = database_definition(target, output)?;
+                writeln!(output, "{}\n\\connect \"{name}\"", creation(&definition)).map_err(io_failed)?;
+                export_as_sql(target, &definition, output)?;
+            }
+            Engine::MariaDb => {
+                let collation = target.query("SELECT @@collation_database")?;
+                writeln!(output, "CREATE DATABASE IF NOT EXISTS `{name}` COLLATE {collation};\nUSE `{name}`;")
+                    .map_err(io_failed)?;
+                export_mariadb(target, output)?;
+            }
+        }
+    }
+    writeln!(output, "-- {trailer}").map_err(io_failed)?;
+
+    let names: Vec<&str> = logins.iter().map(|login| login.database.as_str()).collect();
+    target.context.say(&format!(
+        "The dump has the databases {}. An import selects one of them with --only.",
+        names.join(", ")
+    ));
+    Ok(())
+}
+
+/// The `CREATE DATABASE` statement of a [`database_definition`].
+fn creation(definition: &str) -> &str {
+    definition.lines().find(|line| line.starts_with("CREATE DATABASE ")).unwrap_or_default()
 }
 
 fn io_failed(error: io::Error) -> Error {
@@ -90,16 +137,15 @@ fn pg_dump(target: &Target, output: &File) -> Result<Command> {
 fn export_postgres(target: &Target, output: &File) -> Result<()> {
     match target.query(FORCED_TABLES)?.is_empty() {
         true => target.run(pg_dump(target, output)?.arg("--format=custom")),
-        false => export_with_forced_row_security(target, output),
+        false => export_as_sql(target, &database_definition(target, output)?, output),
     }
 }
 
-/// Exports a database that has tables with `FORCE ROW LEVEL SECURITY`. `pg_dump` cannot read them, and
+/// Exports a database as plain SQL, also if it has tables with `FORCE ROW LEVEL SECURITY`. `pg_dump` cannot read them, and
 /// `--enable-row-security` would silently omit rows. The owner can turn the setting off within a savepoint,
 /// which no other session ever sees. The rows are written between `pg_dump`'s sections, all from one
-/// snapshot, so this dump is plain SQL.
-fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result<()> {
-    let definition = database_definition(target, output)?;
+/// snapshot.
+fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result<()> {
     let mut session = Session::open(target)?;
     session.query(&format!("{DUMP_SETTINGS}; BEGIN ISOLATION LEVEL REPEATABLE READ"))?;
     let snapshot = session.query("SELECT pg_export_snapshot()")?;
@@ -114,7 +160,7 @@ fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result
     // between sections.
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
     // Cut each setting at a carriage return, which would end the SQL comment.
-    for setting in postgres_settings(&definition).filter_map(|it| it.split('\r').next()) {
+    for setting in postgres_settings(definition).filter_map(|it| it.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
     }
     dump(&["--section=pre-data", "--section=data"])?;

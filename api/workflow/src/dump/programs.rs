@@ -19,6 +19,17 @@ const LOST_CONNECTION: [&str; 6] = [
     "has gone away",
 ];
 
+/// Queries that return a row if the logical database has any object of its users.
+const POSTGRES_CONTENTS: &str = "
+    SELECT 1 FROM (SELECT oid, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'S', 'f')
+        UNION ALL SELECT oid, pronamespace FROM pg_proc) object
+    JOIN pg_namespace n ON n.oid = relnamespace AND nspname !~ '^(pg_|information_schema$)'
+    WHERE object.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')
+    UNION ALL SELECT 1 FROM pg_largeobject_metadata LIMIT 1";
+const MARIADB_CONTENTS: &str = "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE()
+    UNION SELECT 1 FROM information_schema.routines WHERE routine_schema = DATABASE()
+    UNION SELECT 1 FROM information_schema.events WHERE event_schema = DATABASE()";
+
 pub(crate) fn is_lost_connection(message: &str) -> bool {
     LOST_CONNECTION.iter().any(|it| message.contains(it))
 }
@@ -36,6 +47,9 @@ pub struct Login {
     /// The logical database, and whether the request named it.
     pub database: String,
     pub is_database_stated: bool,
+    /// All logical databases of the managed database.
+    #[serde(default)]
+    pub databases: Vec<String>,
     pub user: String,
     /// If `None`, the program prompts for the password, or finds it in its environment.
     pub password: Option<String>,
@@ -51,6 +65,7 @@ impl Login {
             database: request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into()),
             user: request.user.unwrap_or_else(|| spec.main(&name, &spec.users).into()),
             password: request.password,
+            databases: spec.databases,
             version: spec.version,
             id,
             name,
@@ -61,6 +76,11 @@ impl Login {
     pub fn title(&self) -> String {
         let Self { name, database, .. } = self;
         if self.is_database_stated { format!("database {database} of {name}") } else { name.clone() }
+    }
+
+    /// The same login for another logical database.
+    pub(super) fn in_database(&self, database: &str) -> Self {
+        Self { database: database.into(), is_database_stated: true, ..self.clone() }
     }
 
     pub fn checkpoint_name(&self) -> String {
@@ -145,6 +165,26 @@ impl<'a> Target<'a> {
             true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
             false => Err(failed(&String::from_utf8_lossy(&output.stderr))),
         }
+    }
+
+    pub(super) fn has_contents(&self) -> Result<bool> {
+        let rows = self.query(match self.login.engine {
+            Engine::Postgres => POSTGRES_CONTENTS,
+            Engine::MariaDb => MARIADB_CONTENTS,
+        })?;
+        Ok(!rows.is_empty())
+    }
+
+    /// The logins for those logical databases that have contents.
+    pub(super) fn databases_with_contents(&self) -> Result<Vec<Login>> {
+        let mut found = Vec::new();
+        for database in &self.login.databases {
+            let login = self.login.in_database(database);
+            if (Target { login: &login, ..*self }).has_contents()? {
+                found.push(login);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns whether the engine has accepted a statement. Only a lost connection is an error.

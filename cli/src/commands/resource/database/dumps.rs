@@ -49,7 +49,7 @@ pub struct Export {
     name: String,
     /// The file to write
     file: PathBuf,
-    /// Which of its databases [default: the one that it was created with]
+    /// Only this one of its databases [default: all that have contents]
     #[arg(long, short = 'd')]
     database: Option<String>,
     /// The user [default: the user that it was created with]

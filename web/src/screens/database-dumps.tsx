@@ -115,7 +115,7 @@ export function Dumps({ item }: { item: Database }) {
           <Table
             label={t("Import and export")}
             rows={all
-              .filter((it) => it.kind.startsWith("dump_"))
+              .filter((it) => it.kind.startsWith("dump_") && it.subject === item.id)
               .sort((a, b) => b.started_at.localeCompare(a.started_at))}
             empty={t("No dump was imported or exported recently.")}
             columns={[

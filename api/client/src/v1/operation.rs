@@ -26,6 +26,9 @@ pub struct Operation {
     pub kind: String,
     /// The name of the result.
     pub name: String,
+    /// The id of the object that the operation reads or changes. A later object of the same name has another id.
+    #[serde(default)]
+    pub subject: String,
     /// Absent for work on a server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,

@@ -159,6 +159,7 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         id: operation.id.to_string(),
         kind: kind(&operation.work).into(),
         name: operation.work.name().to_string(),
+        subject: operation.work.subject().id(),
         project: operation.work.project().map(|it| project_reference(state, it)),
         started_by: match operation.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => name(state, Subject::User(user)),

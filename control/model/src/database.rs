@@ -11,6 +11,7 @@
 //! chosen only when the former primary has reported its position, or when all confirmed members have reported
 //! theirs and none still follows it. See [decision 31](../../../docs/decisions/0031-databases.md).
 
+pub mod events;
 pub mod extensions;
 pub mod fetched;
 pub mod locale;

@@ -95,6 +95,7 @@ impl Change<'_> {
     /// Handles a new application, or a change of its spec.
     pub(super) fn change_app(&mut self, id: ResourceId) {
         let (app, now) = (self.state.spec_of::<App>(id).expect(KNOWN).clone(), self.now());
+        self.resume_events(&app.template);
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
         // Restart the rollout's wait for a node, because the time during which the application was stopped

@@ -8,6 +8,7 @@
 use std::io;
 
 use scp_host::lock;
+use scp_model::database::events;
 use tokio::task::JoinHandle;
 
 use super::{
@@ -63,7 +64,7 @@ impl MariaDb {
         Ok(())
     }
 
-    /// Keeps the event scheduler running and the list of events current, and returns whether both hold. Both
+    /// Keeps the event scheduler as the owner has set it and the list of events current, and returns whether both hold. Both
     /// pause while commits wait for a replica, because each run of an event would add another waiting thread.
     pub(super) async fn run_events(&self) -> io::Result<bool> {
         if Defaults::of(&self.site) == Defaults::Legacy {
@@ -76,7 +77,8 @@ impl MariaDb {
                 EXISTS (SELECT id FROM {ENABLED} EXCEPT {enabled}) AS differs"
         );
         let (status, is_stalled) = (self.here.one(&status).await?, self.has_waiting_commits());
-        let wanted = if is_stalled { "OFF" } else { "ON" };
+        let is_enabled = events::are_enabled(&self.site.settings.borrow());
+        let wanted = if is_enabled && !is_stalled { "ON" } else { "OFF" };
         if column(&status, "scheduler") != wanted {
             self.run(&[&format!("SET GLOBAL event_scheduler = {wanted}")]).await?;
         }

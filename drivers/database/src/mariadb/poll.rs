@@ -35,7 +35,7 @@ pub(super) struct Polled {
     pub(super) commit_time: Duration,
     /// The log position at which the tenant's scheduled events were last found correct. Every change of an
     /// event advances the position, so they need no check until it moves.
-    events_checked_at: Option<Position>,
+    pub(super) events_checked_at: Option<Position>,
     /// The log position at which the last binlog purge started, and its task.
     purge: Option<(Position, JoinHandle<()>)>,
 }

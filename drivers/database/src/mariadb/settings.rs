@@ -3,7 +3,7 @@
 use std::io;
 
 use scp_model::database::{
-    Engine,
+    Engine, events,
     settings::{self, SQL_MODE_DEFAULT, Values, default_max_connections, size_kib},
 };
 
@@ -14,7 +14,9 @@ impl MariaDb {
     /// others.
     pub(super) async fn set_globals(&self) -> io::Result<()> {
         let (chosen, mut outcome) = (self.site.valid_settings(Engine::Mysql), Ok(()));
-        for setting in settings::all(Engine::Mysql) {
+        // Leave the event scheduler to the next poll, because only a primary may run it.
+        self.polled().events_checked_at = None;
+        for setting in settings::all(Engine::Mysql).iter().filter(|setting| setting.name != events::SETTING) {
             let value = chosen.iter().find(|(it, _)| it.name == setting.name).map(|(_, value)| value);
             let value = match (value, &setting.values) {
                 (Some(size), Values::Size { .. }) => (size_kib(size).unwrap_or_default() << 10).to_string(),

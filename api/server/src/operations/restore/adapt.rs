@@ -7,9 +7,9 @@ use std::{
 };
 
 use scp_model::{
-    Digest, ImageId, Kind, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     app::{App, HealthKind, Scale},
-    database::{Database, Encryption},
+    database::{Database, Encryption, events},
     hardware::CdDrive,
     network::{
         IpRange,
@@ -136,6 +136,7 @@ impl Adapter<'_> {
                 self.say(format!(
                     "Database {name} has the users, passwords and inner databases of its original."
                 ));
+                self.pause_events(name, subject, database);
             }
             SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
                 Front::Http(site) => *site = copy_site(site),
@@ -145,6 +146,20 @@ impl Adapter<'_> {
             SavedSpec::Resource(_) => {}
         }
         Ok(())
+    }
+
+    /// Pauses a copy's events. Being bound to a copy of its application does not start them, because that copy gets no cron jobs either.
+    fn pause_events(&self, name: &Name, subject: Subject, database: &mut Database) {
+        if self.run.call.state.level < Level::FIFTH {
+            return;
+        }
+        let is_alone = subject == self.request.object.subject;
+        database.pause_events(if is_alone { events::WHEN_BOUND } else { events::OFF });
+        if !events::are_enabled(&database.settings) {
+            self.say(format!(
+                "Database {name} runs no events. To start them: scpctl db set {name} event_scheduler=ON"
+            ));
+        }
     }
 
     fn other_mac(&self, old: Mac) -> Mac {

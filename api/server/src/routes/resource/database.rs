@@ -24,7 +24,7 @@ use scp_model::{
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
-        Restore, upgrade::FormerVersion,
+        Restore, events, upgrade::FormerVersion,
     },
     message,
     resource::{Resource, Spec},
@@ -314,7 +314,7 @@ impl Made for Database {
             source.map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |it| it.resources);
         let mut users = source.map(|it| it.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
-        let database = Self {
+        let mut database = Self {
             engine,
             members: body.members.unwrap_or(3),
             resources: Resources {
@@ -344,6 +344,9 @@ impl Made for Database {
                 false => Encryption::Off,
             },
         };
+        if source.is_some() && look.state.level >= Level::FIFTH {
+            database.pause_events(events::WHEN_BOUND);
+        }
         settings::check_memory(&database, invalid);
         Some(Spec::Database(database))
     }

@@ -104,6 +104,7 @@ impl Shown for Database {
                     .collect::<Vec<_>>()
                     .join(" "),
             ),
+            ("events", paused_events(self, name)),
             ("backups", self.backup.as_ref().map_or_else(|| "none yet".into(), backups)),
             (
                 "backups take",
@@ -115,6 +116,13 @@ impl Shown for Database {
             ),
             ("set aside", set_aside(aside, name)),
         ]
+    }
+}
+
+fn paused_events(database: &Database, name: &str) -> String {
+    match scp_model::database::events::are_enabled(&database.settings) {
+        true => String::new(),
+        false => format!("paused. To start them: scpctl db set {name} event_scheduler=ON"),
     }
 }
 

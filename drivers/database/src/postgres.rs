@@ -12,6 +12,7 @@ mod copy;
 mod extensions;
 mod health;
 pub(crate) mod history;
+mod routines;
 mod script_guard;
 mod settings;
 mod standby;
@@ -435,6 +436,7 @@ impl Engine for Postgres {
         }
         for schema in &asked.schemas {
             self.make_schema(schema).await?;
+            outcome = outcome.and(self.settle_routines(schema).await);
             outcome = outcome.and(self.settle_extensions(schema, asked).await);
         }
         outcome

@@ -211,6 +211,10 @@ fn adapt_definition(statement: &mut Statement, report: &mut Report) {
     if statement.equals("CREATE SCHEMA ?") || statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.append(1, "IF NOT EXISTS");
     }
+    if statement.starts("CREATE UNLOGGED") {
+        statement.remove(1..2);
+        report.note("changed unlogged tables and sequences to logged ones");
+    }
     if let Some(at) = statement.find("INDEX CONCURRENTLY") {
         statement.remove(at + 1..at + 2);
     }

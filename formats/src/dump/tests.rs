@@ -128,6 +128,7 @@ fn postgres_statements_that_need_the_old_server_are_adapted() {
             ("CREATE USER MAPPING FOR a SERVER s;", "CREATE USER MAPPING FOR a SERVER s;"),
             ("CREATE SCHEMA s AUTHORIZATION old;", "CREATE SCHEMA IF NOT EXISTS s ;"),
             ("BEGIN; DO 1; COMMIT; COMMIT;", "SAVEPOINT scp_import;DO 1;RELEASE scp_import;"),
+            ("CREATE UNLOGGED TABLE t ();", "CREATE TABLE t ();"),
             ("COPY spatial_ref_sys FROM stdin;\n\\.", ""),
             (
                 "CREATE TABLE t (a int GENERATED ALWAYS AS ((1)));",

@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 
 use crate::{
     Error, Exit, Host, Result,
-    dump::{self, DatabaseLogin, Dump, Purpose},
+    dump::{self, DatabaseLogin, Dump, DumpRegion, Purpose},
     problem::found,
     text::mib,
     wait,
@@ -176,7 +176,12 @@ async fn release(
     }
     create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await?;
     for database in &push.databases {
-        change.bind.push(bind(&owner, database, host).await?);
+        let Bound { bind, region } = bind(&owner, database, host).await?;
+        change.bind.push(bind);
+        if existing.is_none() {
+            change.time_zone = change.time_zone.or(region.time_zone);
+            change.locale = change.locale.or(region.locale);
+        }
     }
     let has_login = change.serving.as_ref().is_some_and(|it| it.login_file.is_some());
     match submit(existing, &owner, change.clone(), host).await {
@@ -246,9 +251,15 @@ pub async fn check_capacity(
     }
 }
 
+pub struct Bound {
+    pub bind: AppBind,
+    /// The time zone and the locale that the dump states.
+    pub region: DumpRegion,
+}
+
 /// Prepares an existing database for use by an application. Returns once the database accepts the
 /// application's login and the dump is imported.
-pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<AppBind> {
+pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<Bound> {
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
     let Binding { change, user, schema, bind } = owner.binding(&wanted.wanted(), &database);
@@ -256,6 +267,7 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
         client.change_resource::<Database>(&database.id, None, &change).await?;
         wait::database(host, client, &database.id).await?;
     }
+    let mut region = DumpRegion::default();
     if let Some((dump, user)) = wanted.dump.as_ref().zip(user.as_ref()) {
         let seeded =
             dump::load(&DatabaseLogin::of(&database, &schema, user), dump, Purpose::Seed, host).await;
@@ -263,9 +275,9 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
             let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
             client.change_resource::<Database>(&database.id, None, &change).await?;
         }
-        seeded?;
+        region = seeded?.region;
     }
-    Ok(bind)
+    Ok(Bound { bind, region })
 }
 
 async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn Host) -> Result<()> {

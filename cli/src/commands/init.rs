@@ -204,7 +204,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(format!("The password of {} is shown this once.", made.admin_user));
     }
     encryption::enable_here(app, &code).await;
-    if let Err(warning) = Client::unix(app.socket())?.secure_new_city().await {
+    if let Err(warning) = Client::unix(app.socket())?.configure_new_city(&order.country).await {
         app.out.talk(warning);
     }
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");

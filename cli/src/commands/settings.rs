@@ -4,7 +4,7 @@ use scp_client::v1::{CitySettings, SettingsChange};
 
 use crate::{app::App, error::Result, option_names::seconds, output::fields, quantity};
 
-/// Delays before failover, the rate of background work, the shutdown timeout, the second factor, and the update window
+/// Delays before failover, the rate of background work, the shutdown timeout, the second factor, the update window, the time zone and the locale
 ///
 /// Examples:
 ///   scpctl settings show
@@ -46,6 +46,12 @@ pub struct Values {
     /// Whether only administrators and operators give a project a new host name (true in a new city)
     #[arg(long, value_name = "BOOL")]
     restrict_hosts: Option<bool>,
+    /// The time zone of new databases, applications and cron jobs, such as Europe/Lisbon (initially the country's)
+    #[arg(long, value_name = "ZONE", alias = "timezone")]
+    time_zone: Option<String>,
+    /// The locale of new databases and applications, such as pt-PT, or "" for none (initially the country's)
+    #[arg(long)]
+    locale: Option<String>,
 }
 
 /// Suspend VM failover and rebuilds during planned work
@@ -93,6 +99,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 update_hour: values.update_hour,
                 update_window_h: values.update_window,
                 restricts_hosts: values.restrict_hosts,
+                time_zone: values.time_zone.clone(),
+                locale: values.locale.clone(),
                 ..SettingsChange::default()
             };
             client.change_settings(&change).await?
@@ -107,6 +115,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             ("second factor", if it.requires_second_factor { "required" } else { "optional" }.into()),
             ("update window", format!("{} h from {:02}:00 UTC", it.update_window_h, it.update_hour)),
             ("new host names", if it.restricts_hosts { "restricted" } else { "any member" }.into()),
+            ("time zone", it.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
+            ("locale", it.locale.as_deref().unwrap_or("none").into()),
             maintenance_field(it),
         ])
     })

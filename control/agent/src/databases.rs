@@ -84,8 +84,8 @@ impl Round<'_> {
                 .iter()
                 .flat_map(|it| it.database_extensions.clone())
                 .collect(),
-            locale: database.locale.clone(),
-            settings: database.settings.clone(),
+            locale: database.effective_locale().cloned(),
+            settings: database.effective_settings(),
             may_restart: status.restarting == Some(me),
             restarts: database.restarts,
             secret: database.secret,

@@ -33,6 +33,7 @@ use self::upgrade::{FormerVersion, Period, Upgrade, UpgradePhase};
 use crate::{
     Digest, Epoch, Name, NodeId, ResourceId, Resources, Since, Timestamp,
     network::IpRange,
+    region::Region,
     root::{Recipe, Software},
 };
 
@@ -163,6 +164,9 @@ pub struct Database {
     /// The default logical database for clients. Set if this database was restored from a backup target.
     #[serde(default, with = "Since::<4>")]
     pub main_schema: Option<Name>,
+    /// The city's region when the database was created. It applies where neither the owner nor a dump states another.
+    #[serde(default, with = "Since::<5>")]
+    pub defaults: Region,
 }
 
 /// Whether a database's disks are encrypted, and what can be derived from its `secret` without the project
@@ -296,7 +300,20 @@ impl Database {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
+            defaults: Region::default(),
         }
+    }
+
+    /// The locale of new logical databases.
+    pub fn effective_locale(&self) -> Option<&String> {
+        self.locale.as_ref().or(self.defaults.locale.as_ref())
+    }
+
+    /// The owner's settings, with the default time zone if they have none.
+    pub fn effective_settings(&self) -> settings::Settings {
+        let name = settings::time_zone_name(self.engine);
+        let default = self.defaults.time_zone.clone().map(|zone| (name.to_owned(), zone));
+        default.into_iter().chain(self.settings.clone()).collect()
     }
 
     /// Whether a transaction may be committed when only the primary has it.

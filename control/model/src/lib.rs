@@ -54,6 +54,7 @@ pub mod outbound;
 pub mod outside;
 pub mod processor;
 pub mod provider;
+pub mod region;
 pub mod rejection;
 pub mod released;
 pub mod residency;

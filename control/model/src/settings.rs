@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Timestamp;
+use crate::{Since, Timestamp};
 
 const DAY_S: u32 = 86_400;
 const HOUR_MS: u64 = 3_600_000;
@@ -76,7 +76,7 @@ impl CitySettings {
 }
 
 /// Changes the given settings. Refused if a value is out of range.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsChange {
     pub evacuation_delay_s: Option<u32>,
     pub rebuild_delay_s: Option<u32>,
@@ -90,6 +90,11 @@ pub struct SettingsChange {
     /// Requests updates now.
     pub updates_now: bool,
     pub restricts_hosts: Option<bool>,
+    /// This field and the next change the city's [region](crate::region::Region::change).
+    #[serde(default, with = "Since::<5>")]
+    pub time_zone: Option<String>,
+    #[serde(default, with = "Since::<5>")]
+    pub locale: Option<String>,
 }
 
 impl SettingsChange {

@@ -47,6 +47,8 @@ pub struct City {
     pub had_clear_secrets_until: Option<Timestamp>,
     #[serde(default, with = "Since::<4>")]
     pub providers: BTreeMap<Name, Arc<Provider>>,
+    #[serde(default, with = "Since::<5>")]
+    pub region: crate::region::Region,
 }
 
 impl City {

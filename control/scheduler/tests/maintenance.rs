@@ -52,7 +52,7 @@ fn each_hold_keeps_a_vm_in_place_until_it_expires_and_is_explained() {
     let (lost, none) = (with_lost_vm(), SettingsChange::default());
     let holds = [
         (Command::HoldEvacuation(HoldEvacuation { node: lost.node("n1"), duration_ms: MINUTE_MS }), "quorum"),
-        (Command::ChangeSettings(SettingsChange { evacuation_delay_s: Some(60), ..none }), "delay"),
+        (Command::ChangeSettings(SettingsChange { evacuation_delay_s: Some(60), ..none.clone() }), "delay"),
         (Command::ChangeSettings(SettingsChange { maintenance_s: Some(60), ..none }), "maintenance"),
     ];
     for (command, reason) in holds {

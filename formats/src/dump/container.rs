@@ -104,7 +104,8 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
     }
     let mut errors = tempfile::tempfile().map_err(DumpError::Read)?;
     let mut command = super::postgres_program("pg_restore", None);
-    command.arg("--file=-").stdin(Stdio::piped()).stdout(Stdio::piped());
+    // With `--create`, the SQL states the database's locale and time zone.
+    command.args(["--create", "--file=-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     command.stderr(errors.try_clone().map_err(DumpError::Read)?);
     if let Archive::Directory(path) = archive {
         command.arg("--").arg(path);

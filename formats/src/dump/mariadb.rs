@@ -152,7 +152,7 @@ fn replace_collations(statement: &mut Statement, report: &mut Report) {
 
 /// Returns the nearest MariaDB collation. MySQL 8's collations do not ignore trailing spaces, and their
 /// replacements must not either, or distinct keys would collide.
-fn nearest_collation(mysql: &str) -> Option<String> {
+pub fn nearest_collation(mysql: &str) -> Option<String> {
     let (language, sensitivity) = mysql.strip_prefix("utf8mb4_")?.split_once("0900_")?;
     if sensitivity == "bin" {
         return Some("utf8mb4_nopad_bin".into());

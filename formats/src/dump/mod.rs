@@ -20,6 +20,7 @@ pub mod lexer;
 mod mariadb;
 mod postgres;
 mod program;
+mod region;
 pub(crate) mod script;
 mod statement;
 #[cfg(test)]
@@ -36,8 +37,10 @@ use sha2::{Digest as _, Sha256};
 
 pub use self::container::{read as unpack, read_from as unpack_from};
 pub use self::program::{ROOTS, postgres_program, program_name};
+pub use self::region::{Region, SortOrder};
 use self::{
     ending::Endings,
+    region::Regions,
     script::{Piece, Script},
     statement::Statement,
 };
@@ -78,6 +81,7 @@ pub struct Report {
     /// Identifies the selected database's statements and rows, whatever the file's compression and comments.
     pub digest: Digest,
     pub creates_tables: bool,
+    pub region: Region,
 }
 
 impl Report {
@@ -166,6 +170,7 @@ pub fn translate_sql(
         databases: BTreeSet::new(),
         has_content: false,
         hasher: Sha256::new(),
+        regions: Regions::default(),
     };
     while translation.step()? {}
     translation.finish()
@@ -185,6 +190,7 @@ struct Translation<'a> {
     databases: BTreeSet<String>,
     has_content: bool,
     hasher: Sha256,
+    regions: Regions,
 }
 
 impl Translation<'_> {
@@ -215,6 +221,10 @@ impl Translation<'_> {
                 }
                 _ => {
                     self.sequences.see_comment(&text);
+                    // An export of one database as SQL describes that database in a comment.
+                    if text.starts_with(b"-- CREATE DATABASE ") {
+                        self.regions.see_database(&Statement::new(text[3..].to_vec(), self.script.syntax));
+                    }
                     self.skip_from(line)?;
                 }
             },
@@ -298,6 +308,10 @@ impl Translation<'_> {
         self.hash(&text);
         let mut statement = Statement::new(text, syntax);
         self.endings.see_statement(&statement, line);
+        self.regions.see_database(&statement);
+        if syntax.engine == Engine::MariaDb && self.is_in_wanted_database() {
+            self.regions.see_table(&statement);
+        }
         let action = self.action(&mut statement);
         if statement.starts("COPY") && statement.find("FROM stdin").is_some() {
             let command = matches!(action, Action::Keep).then(|| statement.into_text());
@@ -371,7 +385,8 @@ impl Translation<'_> {
         if !self.has_content && !self.endings.has_seen_ending() {
             return Err(DumpError::Empty);
         }
-        Ok(Report { digest: Digest(self.hasher.finalize().into()), ..self.report })
+        let region = self.regions.of(self.options.only.as_ref().or(self.databases.first()));
+        Ok(Report { digest: Digest(self.hasher.finalize().into()), region, ..self.report })
     }
 }
 

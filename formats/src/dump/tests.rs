@@ -234,3 +234,24 @@ fn the_digest_depends_on_statements_and_rows_but_not_on_comments() {
     assert_ne!(trial, digest("COPY t FROM stdin;\n2\n\\.\n"));
     assert_ne!(trial, digest("COPY u FROM stdin;\n1\n\\.\n"));
 }
+
+#[test]
+fn a_dump_states_the_sort_order_and_the_time_zone_of_its_database() {
+    let locale = |tag: &str| Some(SortOrder::Locale(tag.into()));
+    let collation = |name: &str| Some(SortOrder::Collation(name.into()));
+    for (engine, sql, expected) in [
+        (Postgres, "CREATE DATABASE a WITH LOCALE_PROVIDER = libc LOCALE = 'pt_PT.UTF-8';", locale("pt-PT")),
+        (Postgres, "CREATE DATABASE a LOCALE = 'C' ICU_LOCALE = 'sv-SE';", locale("sv-SE")),
+        (Postgres, "-- CREATE DATABASE a LC_COLLATE = 'C.UTF-8';\n", Some(SortOrder::CodePoints)),
+        (Postgres, "CREATE DATABASE a LOCALE = 'Portuguese_Portugal.1252';", None),
+        (Postgres, "CREATE DATABASE a LOCALE 'el'; CREATE DATABASE b LOCALE 'fr';\n\\connect b\n", locale("fr")),
+        (MariaDb, "CREATE DATABASE a /*!40100 COLLATE utf8_czech_ci */;", collation("utf8mb4_czech_ci")),
+        (MariaDb, "CREATE TABLE t (a text COLLATE utf8mb4_bin) CHARSET=utf8mb4;", collation("utf8mb4_general_ci")),
+        (MariaDb, "CREATE TABLE t (a text) CHARSET=latin1;", None),
+    ] {
+        assert_eq!(report(&format!("{sql}DO 1;"), engine).region.sort_order, expected, "{sql}");
+    }
+
+    let zone = report("ALTER DATABASE a SET \"TimeZone\" TO 'Europe/Athens'; DO 1;", Postgres).region.time_zone;
+    assert_eq!(zone.as_deref(), Some("Europe/Athens"));
+}

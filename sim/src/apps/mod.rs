@@ -116,6 +116,7 @@ impl Applications {
             restarts: 0,
             origin: None,
             persistence: None,
+            region: Default::default(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Client methods for the city's settings and capacity.
 
 use reqwest::Method;
+use scp_model::region::Region;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{
@@ -12,12 +13,14 @@ impl Client {
         self.get(&["v1", "settings"]).await
     }
 
-    /// Restricts who may add host names, which is the default for a new city but not for an upgraded one. The
-    /// error is a warning to show to the user who creates the city.
-    pub async fn secure_new_city(&self) -> std::result::Result<(), String> {
-        let change = SettingsChange { restricts_hosts: Some(true), ..SettingsChange::default() };
+    /// Restricts who may add host names, and sets the country's time zone and locale. Those are the defaults
+    /// for a new city but not for an upgraded one. The error is a warning to show to the user who creates the city.
+    pub async fn configure_new_city(&self, country: &str) -> std::result::Result<(), String> {
+        let Region { time_zone, locale } = Region::of_country(country);
+        let change =
+            SettingsChange { restricts_hosts: Some(true), time_zone, locale, ..SettingsChange::default() };
         self.change_settings(&change).await.map(drop).map_err(|error| {
-            format!("Any member can add host names ({error}). Restrict that: scpctl settings set --restrict-hosts true")
+            format!("Any member can add host names, and the city has no time zone or locale ({error}). Set them: scpctl settings set --help")
         })
     }
 

@@ -59,6 +59,11 @@ pub struct App {
     /// The names of the application's variables. Members of the project read the values at
     /// `/v1/apps/{name}/env`.
     pub env: Vec<String>,
+    /// The time zone of its processes and its new cron jobs; absent for UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
     /// Memory of each instance; with services, of each service that has no limit of its own.
     pub memory_mib: u64,
     pub vcpus: u64,
@@ -209,6 +214,7 @@ pub struct AppMount {
 #[serde(deny_unknown_fields)]
 pub struct CronJob {
     /// The five fields of crontab(5), in UTC unless a time zone precedes them: `CRON_TZ=Europe/Lisbon 30 2 * * *`.
+    /// A new job without a zone is given that of its application, or else the city's.
     pub schedule: String,
     pub command: String,
 }
@@ -252,6 +258,12 @@ pub struct AppChange {
     pub packages: Option<Vec<String>>,
     /// `null` removes a variable. One that is named `SERVICE/NAME` reaches only that service.
     pub env: BTreeMap<String, Option<String>>,
+    /// A name such as `Europe/Lisbon`. A new application has the city's by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
+    /// A locale such as `pt-PT`, or an empty text for none. A new application has the city's by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
     pub memory_mib: Option<u64>,
     /// New memory limits of single services.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -73,9 +73,15 @@ pub struct Database {
     /// External access; absent if the database is not reachable from outside.
     #[serde(default)]
     pub public: Option<DatabaseOutside>,
-    /// Locale for sorting text; absent for the engine's default.
+    /// The locale for sorting text that the owner has chosen.
     #[serde(default)]
     pub locale: Option<String>,
+    /// The city's locale when the database was created. It applies where neither the owner nor a dump has chosen one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_locale: Option<String>,
+    /// The city's time zone when the database was created. It applies unless `settings` has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_time_zone: Option<String>,
     /// Engine settings that the owner has set.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
@@ -177,11 +183,24 @@ impl Database {
         let described = all.iter().map(|setting| DatabaseSetting {
             name: setting.name.into(),
             value: self.settings.get(setting.name).cloned(),
-            default: setting.default.into(),
+            default: match &self.default_time_zone {
+                Some(zone) if Some(setting.name) == self.time_zone_setting() => zone.clone(),
+                _ => setting.default.into(),
+            },
             valid: setting.values.describe(self.memory_mib),
             needs_restart: setting.needs_restart,
         });
         described.collect()
+    }
+
+    /// The engine's name for the setting of the time zone.
+    pub fn time_zone_setting(&self) -> Option<&'static str> {
+        Engine::from_word(&self.engine).map(settings::time_zone_name)
+    }
+
+    /// The time zone in `settings`.
+    pub fn stated_time_zone(&self) -> Option<&String> {
+        self.settings.get(self.time_zone_setting()?)
     }
 
     /// Picks the default user or logical database from the list `of`: the entry called `name`, or else the first entry.

@@ -29,6 +29,12 @@ pub struct CitySettings {
     /// Whether only administrators and operators give a project a new host name.
     #[serde(default)]
     pub restricts_hosts: bool,
+    /// The time zone of new databases, applications and cron jobs; absent for UTC.
+    #[serde(default)]
+    pub time_zone: Option<String>,
+    /// The locale of new databases and applications; absent if the city has none.
+    #[serde(default)]
+    pub locale: Option<String>,
 }
 
 /// Changes to the city's settings. An omitted setting keeps its value.
@@ -60,4 +66,10 @@ pub struct SettingsChange {
     /// Whether only administrators and operators give a project a new host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restricts_hosts: Option<bool>,
+    /// A name such as `Europe/Lisbon`. Existing objects keep their time zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
+    /// A locale such as `pt-PT`, or an empty text for none. Existing objects keep their locale.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
 }

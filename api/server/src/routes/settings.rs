@@ -1,6 +1,7 @@
 //! Routes for the city's settings and its maintenance switch.
 
-use scp_model::{Command, Subject, command::SettingsChange};
+use scp_model::{Command, Subject, command::SettingsChange, database::locale, region::Region};
+use scp_package::time_zone;
 
 use crate::{
     authorize::{Action, Scope},
@@ -31,6 +32,12 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         call.may(Action::UserManage, Scope::City)?;
         call.has_fresh_proof()?;
     }
+    let mut invalid = Invalid::default();
+    let mut checked =
+        |field, text: &Option<String>, check: fn(&str) -> Result<String, String>| match text.as_deref()? {
+            "" => Some(String::new()),
+            text => invalid.take(field, check(text)),
+        };
     let change = SettingsChange {
         evacuation_delay_s: body.evacuation_delay_s,
         rebuild_delay_s: body.rebuild_delay_s,
@@ -42,8 +49,9 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         update_window_h: body.update_window_h,
         updates_now: body.updates_now,
         restricts_hosts: body.restricts_hosts,
+        time_zone: checked("time_zone", &body.time_zone, time_zone::checked),
+        locale: checked("locale", &body.locale, locale::checked),
     };
-    let mut invalid = Invalid::default();
     for (field, value, range) in change.values() {
         invalid.within(field, value.into(), (*range.start()).into()..=(*range.end()).into());
     }
@@ -54,6 +62,7 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
 
 fn respond(call: &Call) -> Answer {
     let (settings, now) = (call.state.settings, call.cluster().now());
+    let Region { time_zone, locale } = call.state.region();
     let view = v1::CitySettings {
         evacuation_delay_s: settings.evacuation_delay_s,
         rebuild_delay_s: settings.rebuild_delay_s,
@@ -64,6 +73,8 @@ fn respond(call: &Call) -> Answer {
         update_hour: settings.update_hour,
         update_window_h: settings.update_window_h,
         restricts_hosts: settings.restricts_hosts,
+        time_zone,
+        locale,
     };
     call.one(Subject::City, &view)
 }

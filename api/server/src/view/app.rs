@@ -89,6 +89,8 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         serving: program.serving.clone().map(Into::into),
         stated: program.stated.clone(),
         env: template.env.keys().cloned().collect(),
+        time_zone: template.region.time_zone.clone(),
+        locale: template.region.locale.clone(),
         memory_mib: template.memory_mib,
         vcpus: template.vcpus,
         min_instances: spec.scale.min,

@@ -64,8 +64,11 @@ fn export_several(target: &Target, logins: &[Login], mut output: &File) -> Resul
             }
             Engine::MariaDb => {
                 let collation = target.query("SELECT @@collation_database")?;
-                writeln!(output, "CREATE DATABASE IF NOT EXISTS `{name}` COLLATE {collation};\nUSE `{name}`;")
-                    .map_err(io_failed)?;
+                writeln!(
+                    output,
+                    "CREATE DATABASE IF NOT EXISTS `{name}` COLLATE {collation};\nUSE `{name}`;"
+                )
+                .map_err(io_failed)?;
                 export_mariadb(target, output)?;
             }
         }
@@ -96,6 +99,8 @@ fn stdio(file: &File) -> Result<Stdio> {
 fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     let collation = target.query("SELECT @@collation_database")?;
     writeln!(output, "{SETTING_COMMENT}COLLATE {collation}").map_err(io_failed)?;
+    writeln!(output, "-- CREATE DATABASE `{}` COLLATE {collation};", target.login.database)
+        .map_err(io_failed)?;
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
@@ -159,6 +164,7 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
     // Wrap the sections in one more header and trailer, so that an import detects a dump that was truncated
     // between sections.
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
+    writeln!(output, "-- {}", creation(definition)).map_err(io_failed)?;
     // Cut each setting at a carriage return, which would end the SQL comment.
     for setting in postgres_settings(definition).filter_map(|it| it.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;

@@ -74,23 +74,38 @@ pub struct Load {
     pub is_disposable: bool,
 }
 
+/// What the logical database had before a successful import.
+#[derive(PartialEq, Eq)]
+enum Loaded {
+    /// It had this dump, and is unchanged.
+    Already,
+    IntoEmpty,
+    /// It had, or may have had, other contents.
+    BesideOthers,
+}
+
 impl Load {
     pub(crate) fn run(&self, target: &Target) -> Result<Outcome> {
         let (import, context) = (Import { load: self, target }, target.context);
-        let report = match target.login.engine {
-            Engine::Postgres => import.load_postgres()?,
-            Engine::MariaDb => import.load_mariadb()?,
+        let report = import.check()?;
+        let loaded = match target.login.engine {
+            Engine::Postgres => import.load_postgres(&report)?,
+            Engine::MariaDb => import.load_mariadb(&report)?,
         };
-        context.say(&match report {
-            Some(_) => format!("Imported {} into {}.", import.shown(), target.login.title()),
-            None => format!("{} was already imported into {}.", import.shown(), target.login.title()),
-        });
-        for (note, times) in report.unwrap_or_default().notes {
-            context.say(&format!("  adapted: {note} ({})", count(times, "time")));
+
+        if loaded == Loaded::Already {
+            context.say(&format!("{} was already imported into {}.", import.shown(), target.login.title()));
+        } else {
+            context.say(&format!("Imported {} into {}.", import.shown(), target.login.title()));
+            for (note, times) in &report.notes {
+                context.say(&format!("  adapted: {note} ({})", count(*times, "time")));
+            }
         }
+
+        let region = import.dump_region(&report.region, loaded == Loaded::IntoEmpty)?;
         let refused_settings =
             if self.purpose == Purpose::Restore { apply_settings(target)? } else { Vec::new() };
-        Ok(Outcome { refused_settings, ..Outcome::default() })
+        Ok(Outcome { refused_settings, region, ..Outcome::default() })
     }
 
     fn needs_empty_database(&self) -> bool {
@@ -127,7 +142,6 @@ fn io_failed(error: io::Error) -> Error {
     Error::failed(format!("the import failed: {error}"))
 }
 
-/// The loading methods return `None` if the database already has the dump.
 impl Import<'_> {
     fn save(&self, value: &str) -> io::Result<()> {
         let publishes = self.load.purpose == Purpose::Import && [COMMITTING, DONE].contains(&value);
@@ -145,14 +159,14 @@ impl Import<'_> {
         self.target.context.say(&format!("Importing the dump into {}.", self.target.login.title()));
     }
 
-    fn load_postgres(&self) -> Result<Option<Report>> {
+    fn load_postgres(&self, report: &Report) -> Result<Loaded> {
         let (Self { load, target }, marker) = (self, self.load.attempt.map(marker).unwrap_or_default());
         for session in self.earlier_sessions() {
             target.query(&format!(
                 "SET ROLE NONE; SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = '{session}'"
             ))?;
         }
-        let mut report = Report::default();
+        let mut is_empty = load.purpose != Purpose::Import || load.dump.replace_data;
         if load.has_reached(COMMITTING)
             && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
         {
@@ -160,16 +174,19 @@ impl Import<'_> {
             // have reached a replica. Commit a trivial change, which waits for replication.
             target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
         } else if !load.has_reached(DONE) {
-            report = self.check()?;
             if load.needs_empty_database() && !target.query(POSTGRES_TABLES)?.is_empty() {
-                return self.check_is_recorded(&report).map(|()| None);
+                return self.check_is_recorded(report).map(|()| Loaded::Already);
             }
             self.announce();
+            if !target.has_contents().map_err(|error| error.because(NOTHING))? {
+                is_empty = true;
+                self.adopt_sort_order(&report.region)?;
+            }
             let first = [
                 load.attempt.map(|it| format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(it))),
                 load.dump.replace_data.then(|| "DROP OWNED BY CURRENT_USER".to_owned()),
                 load.attempt.map(|_| format!("CREATE SCHEMA {marker}")),
-                self.record_statement(&report)?,
+                self.record_statement(report)?,
             ];
             let first = first.into_iter().flatten().collect::<Vec<_>>().join("; ");
             self.send_to_postgres(&first, &report.extensions, || self.save(COMMITTING))?;
@@ -178,10 +195,10 @@ impl Import<'_> {
         if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
             target.context.say(&format!("warning: the empty schema {marker} remains, and can be dropped"));
         }
-        Ok(Some(report))
+        Ok(if is_empty { Loaded::IntoEmpty } else { Loaded::BesideOthers })
     }
 
-    fn load_mariadb(&self) -> Result<Option<Report>> {
+    fn load_mariadb(&self, report: &Report) -> Result<Loaded> {
         let (Self { load, target }, name) = (self, &self.target.login.name);
         for session in self.earlier_sessions() {
             // Tolerate an SQL error, because `KILL` fails if the earlier attempt's session has already ended.
@@ -189,7 +206,7 @@ impl Import<'_> {
         }
         let contents = format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}");
         match load.checkpoint.as_deref() {
-            Some(DONE) => return Ok(Some(Report::default())),
+            Some(DONE) => return Ok(Loaded::BesideOthers),
             Some(EMPTY) if load.is_disposable => {
                 self.clear()?;
                 target.context.say(&format!("warning: {} was emptied to repeat the import. Any other writes since its start are only in its backups", target.login.title()));
@@ -203,21 +220,22 @@ impl Import<'_> {
             None => {}
         }
         let is_seed = load.purpose != Purpose::Import;
-        let report = self.check()?;
         if load.needs_empty_database() && !self.has_no_tables()? {
-            return self.check_is_recorded(&report).map(|()| None);
+            return self.check_is_recorded(report).map(|()| Loaded::Already);
         }
         self.announce();
         if load.dump.replace_data {
             self.clear()?;
         }
-        let is_empty = is_seed
-            || load.attempt.is_some()
-                && target.query(&contents).map_err(|it| it.because(NOTHING))?.is_empty();
+        let is_empty = is_seed || !target.has_contents().map_err(|error| error.because(NOTHING))?;
+        if is_empty {
+            self.adopt_sort_order(&report.region)?;
+        }
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
         let first = load.attempt.map(|it| format!("DO GET_LOCK('{}', 0);", session(it))).unwrap_or_default();
-        if is_seed { self.seed_mariadb(&first, &report) } else { self.fill_mariadb(&first, &report) }?;
-        self.save(DONE).map(|()| Some(report)).map_err(io_failed)
+        if is_seed { self.seed_mariadb(&first, report) } else { self.fill_mariadb(&first, report) }?;
+        self.save(DONE).map_err(io_failed)?;
+        Ok(if is_empty { Loaded::IntoEmpty } else { Loaded::BesideOthers })
     }
 
     /// Whether the database has no tables other than the import marker. If an interrupted import left tables,

@@ -6,6 +6,7 @@ mod export;
 mod load;
 mod programs;
 mod record;
+mod region;
 mod send;
 
 use std::time::Duration;
@@ -23,6 +24,7 @@ pub(crate) use self::{export::write, programs::is_lost_connection};
 pub use self::{
     load::{Load, Purpose, what_remains},
     programs::{Login, Target},
+    region::DumpRegion,
 };
 use crate::{
     Error, Host, Result,
@@ -137,7 +139,11 @@ pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dy
         apps.iter().flat_map(|it| &it.spec.databases).all(|it| it.database.id != login.id)
     };
     let load = Load { dump: dump.clone(), purpose, attempt, checkpoint, is_disposable };
-    watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await
+    let outcome = watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await?;
+    if purpose != Purpose::Restore {
+        region::adopt_time_zone(&login, &outcome.region, host).await?;
+    }
+    Ok(outcome)
 }
 
 pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {

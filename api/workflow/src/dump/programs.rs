@@ -50,6 +50,9 @@ pub struct Login {
     /// All logical databases of the managed database.
     #[serde(default)]
     pub databases: Vec<String>,
+    /// Whether the owner has chosen the locale, which then overrides a dump's.
+    #[serde(default)]
+    pub is_locale_stated: bool,
     pub user: String,
     /// If `None`, the program prompts for the password, or finds it in its environment.
     pub password: Option<String>,
@@ -65,6 +68,7 @@ impl Login {
             database: request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into()),
             user: request.user.unwrap_or_else(|| spec.main(&name, &spec.users).into()),
             password: request.password,
+            is_locale_stated: spec.locale.is_some(),
             databases: spec.databases,
             version: spec.version,
             id,

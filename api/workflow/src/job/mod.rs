@@ -39,6 +39,8 @@ pub struct Outcome {
     pub printed: String,
     /// The settings of a dump that the engine has refused.
     pub refused_settings: Vec<String>,
+    /// The time zone and the locale of an imported dump.
+    pub region: dump::DumpRegion,
 }
 
 pub trait Input: Read + Seek + Send {}

@@ -10,6 +10,7 @@ use scp_model::{
         status::{Instance, Job},
     },
     database::Engine,
+    region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
     site::Route,
 };
 use scp_state::{State, apps::AppRecord};
@@ -37,6 +38,12 @@ pub(super) fn of(
     set("VCAP_APPLICATION", application.to_string());
     set("MEMORY_LIMIT", format!("{}m", template.memory_mib));
     set("SCP_RELEASE", instance.release.to_string());
+    if let Some(zone) = &template.region.time_zone {
+        set(TIME_ZONE_VARIABLE, zone.clone());
+    }
+    if let Some(locale) = &template.region.locale {
+        set(LOCALE_VARIABLE, locale.clone());
+    }
     if let Some(route) = routes.first() {
         set("SCP_URL", state.app_settings().url(&route.host, &template.program.prefix));
     }

@@ -36,6 +36,7 @@ use self::persistence::{FileAccess, Persistence};
 use crate::{
     Epoch, ImageId, Name, ResourceId, Since,
     database::Engine,
+    region::Region,
     root::{Recipe, RootSpec, Software},
     sandbox::Power,
     site::Site,
@@ -109,6 +110,8 @@ pub struct Template {
     /// If `None`, data that an instance writes outside its mounts is lost with the instance.
     #[serde(default, with = "Since::<4>")]
     pub persistence: Option<Persistence>,
+    #[serde(default, with = "Since::<5>")]
+    pub region: Region,
 }
 
 impl Template {
@@ -125,6 +128,7 @@ impl Template {
             restarts: 0,
             origin: None,
             persistence: None,
+            region: Region::default(),
         }
     }
 

@@ -76,8 +76,8 @@ impl DatabaseDescription {
             schemas: spec.schemas.clone(),
             main_schema,
             extensions: spec.extensions.clone(),
-            locale: spec.locale.clone(),
-            settings: spec.settings.clone(),
+            locale: spec.effective_locale().cloned(),
+            settings: spec.effective_settings(),
         }
     }
 }

@@ -41,7 +41,18 @@ pub fn mariadb_collation(locale: &str) -> Option<String> {
     Some(format!("utf8mb4_{name}_ci"))
 }
 
-pub fn languages() -> Vec<&'static str> {
+/// Whether a language sorts by Unicode's default rules.
+pub fn has_default_order(locale: &str) -> bool {
+    mariadb_collation(locale).is_some_and(|name| name.contains(LANGUAGES[0].0))
+}
+
+/// Like [`parse`], with a message for users.
+pub fn checked(text: &str) -> Result<String, String> {
+    parse(text)
+        .ok_or_else(|| format!("is unknown. Write pt-PT or pt, with one of: {}", languages().join(", ")))
+}
+
+fn languages() -> Vec<&'static str> {
     let mut all: Vec<&str> = LANGUAGES.iter().flat_map(|(_, languages)| languages.iter().copied()).collect();
     all.sort_unstable();
     all

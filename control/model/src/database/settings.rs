@@ -120,6 +120,13 @@ pub const fn all(engine: Engine) -> &'static [Setting] {
     }
 }
 
+pub const fn time_zone_name(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Postgres => "timezone",
+        Engine::Mysql => "time_zone",
+    }
+}
+
 /// Finds a setting, ignoring case and underscores, so that `timezone` and `time_zone` work in both engines.
 pub fn find(engine: Engine, name: &str) -> Option<&'static Setting> {
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();

@@ -4,6 +4,7 @@ use scp_model::{
     EventKind, Name, Subject,
     command::{AdmitNode, CreateDepartment, CreateProject, InitCity, SetOvercommit, SettingsChange},
     message,
+    region::Region,
     tenancy::{City, CityRole, Quota},
     units::Overcommit,
 };
@@ -12,7 +13,10 @@ use super::{
     Change, Effect, Verdict, admit_node,
     check::{at_most, bytes_within, invalid},
 };
-use crate::limits::{CA_BYTES_MAX, INIT_FLAVORS_MAX};
+use crate::{
+    State,
+    limits::{CA_BYTES_MAX, INIT_FLAVORS_MAX},
+};
 
 impl Effect for InitCity {
     /// Creates the city atomically: a cheap copy of the previous state is restored if any part is refused.
@@ -48,6 +52,7 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         former_authorities: Vec::new(),
         had_clear_secrets_until: None,
         providers: Default::default(),
+        region: Default::default(),
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;
@@ -81,13 +86,26 @@ impl Effect for SetOvercommit {
     }
 }
 
+impl State {
+    /// The city's time zone and locale.
+    pub fn region(&self) -> Region {
+        self.city.as_ref().map(|city| city.region.clone()).unwrap_or_default()
+    }
+}
+
 impl Effect for SettingsChange {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         if let Some((field, value, range)) = self.values().find(|(_, value, range)| !range.contains(value)) {
             return Err(message::out_of_range(value, range.start(), range.end()).invalid(field));
         }
         let settings = self.applied_to(change.state.settings, change.now());
-        if std::mem::replace(&mut change.state.settings, settings) != settings {
+        let region_before = change.state.region();
+        if let Some(city) = &mut change.state.city {
+            city.region.change(self.time_zone.as_deref(), self.locale.as_deref());
+        }
+        if std::mem::replace(&mut change.state.settings, settings) != settings
+            || change.state.region() != region_before
+        {
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
         Ok(())

@@ -43,6 +43,7 @@ pub fn beginning() -> NewBeginning {
         former_authorities: Vec::new(),
         had_clear_secrets_until: None,
         providers: Default::default(),
+        region: Default::default(),
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, io};
 
-use scp_model::app::persistence::HOME_DIR;
+use scp_model::{
+    app::persistence::HOME_DIR,
+    database::settings::is_zone_name,
+    region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
+};
 
 use super::{Launch, Site};
 use crate::{filesystem::PLATFORM_DIR, job::merge::SESSIONS, supervisor::city::CA_BUNDLE, tree::Tree};
@@ -40,6 +44,11 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         ("curl.cainfo", CA_BUNDLE),
     ];
     let mut settings = BTreeMap::from(defaults);
+    // PHP ignores `TZ`. An application without a region keeps UTC, even if it sets that variable.
+    let own_zone = order.env.get("TZ").filter(|zone| is_zone_name(zone));
+    let zone = order.env.get(TIME_ZONE_VARIABLE).map(|zone| own_zone.unwrap_or(zone));
+    settings.extend(zone.map(|zone| ("date.timezone", zone.as_str())));
+    settings.extend(order.env.get(LOCALE_VARIABLE).map(|locale| ("intl.default_locale", locale.as_str())));
     settings.extend(order.program.php_settings.iter().map(|(name, value)| (&**name, &**value)));
     let prepended = format!("{PLATFORM_DIR}/php/compatibility.php");
     let mut text = String::new();

@@ -125,6 +125,7 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
             let code: RecoveryCode = valid("recovery_code", recovery_code.parse())?;
             valid("admin_password", city.admin_password.as_ref().ok_or("is required"))?;
             let query = RawQuery(Some(REQUIRE_ENCRYPTION.to_owned()));
+            let country = city.country.clone();
             let mut done = Done::of_founder(init(State(daemon), query, Json(city)).boxed().await?.0);
             done.recovery_code = Some(code.reveal());
             let enabled = timeout(STEP_TIMEOUT, enable_encryption(client, &code)).await;
@@ -133,7 +134,7 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
                     "Encryption may not be enabled ({error}). Keep the recovery code, and check: scpctl encryption show"
                 ));
             }
-            done.warnings.extend(client.secure_new_city().await.err());
+            done.warnings.extend(client.configure_new_city(&country).await.err());
             Ok(done)
         }
         Action::Join(request) => {

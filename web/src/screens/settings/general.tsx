@@ -5,7 +5,7 @@ import { useGet } from "../../api/hooks";
 import { city } from "../../api/live";
 import type { Api } from "../../api/types";
 import { action, destructive, numberField, thenShow } from "../../forms/model";
-import { editing, setting, switchField, yesOrNo } from "../../forms/settings";
+import { editing, setting, switchField, textField, yesOrNo } from "../../forms/settings";
 import { confirmCode, createCode } from "../../health/recovery-forms";
 import { t } from "../../i18n";
 import { duration, mib } from "../../i18n/format";
@@ -47,6 +47,8 @@ const change = (now: Now) =>
           "--update-window=%",
           numberField(t("Update window (hours)"), now.update_window_h ?? 0, 0, 24),
         ),
+        time_zone: setting("--time-zone=%", textField(t("Time zone"), now.time_zone)),
+        locale: setting("--locale=%", textField(t("Language"), now.locale)),
         requires_second_factor:
           may.administer() &&
           setting("--require-second-factor=%", switchField(t("Require two-factor login"), now.requires_second_factor)),
@@ -147,6 +149,8 @@ export function GeneralSettings() {
                 [t("Time for a VM to shut down"), duration(now.shutdown_timeout_s)],
                 [t("Background work"), `${mib(now.background_mib_s)}/s`],
                 [t("Hour of security updates (UTC)"), now.update_window_h ? `${now.update_hour}:00` : t("Disabled")],
+                [t("Time zone"), now.time_zone ?? "UTC"],
+                !!now.locale && [t("Language"), now.locale],
                 [t("Require two-factor login"), yesOrNo(now.requires_second_factor)],
               ]}
             />

@@ -5,6 +5,7 @@ pub(super) mod capacity;
 pub(super) mod catalog;
 pub(super) mod deploy;
 pub(super) mod package;
+mod region;
 pub(crate) mod revert;
 mod rollback;
 mod services;
@@ -59,6 +60,7 @@ impl Served for App {
         }
         change_template(look, &mut app.template, body, invalid);
         change_persistence(look, &mut app.template, body, invalid);
+        region::change(look.state, &mut app.template, body, invalid);
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
         let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };
         // If the request gives only the minimum or only the maximum, adjust the other so that `min <= max`.
@@ -80,10 +82,12 @@ impl Served for App {
             let job = Name::new(name).ok().and_then(|name| app.cron.remove(&name));
             invalid.check(job.is_some(), "remove_cron", format!("there is no job {name}"));
         }
+        let zone = region::zone_of_new_jobs(look.state, &app.template.region, body);
         for (name, job) in &body.cron {
             invalid.take("time_zone", check_time_zone(look.state, &job.schedule));
-            let job = CronJob { schedule: job.schedule.clone(), command: job.command.clone() };
-            app.cron.extend(invalid.take("cron", Name::new(name)).map(|name| (name, job)));
+            let Some(name) = invalid.take("cron", Name::new(name)) else { continue };
+            let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
+            app.cron.insert(name, CronJob { schedule, command: job.command.clone() });
         }
         Some(Spec::App(app))
     }
@@ -105,7 +109,8 @@ impl Made for App {
             "is needed: upload one to /v1/packages/{id}",
         );
         invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
-        let template = Template::new(ImageId::default(), MEMORY_MIB);
+        let template =
+            Template { region: look.state.region(), ..Template::new(ImageId::default(), MEMORY_MIB) };
         let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
         Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
             .changed(look, &body.settings, invalid)

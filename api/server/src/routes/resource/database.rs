@@ -24,7 +24,7 @@ use scp_model::{
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
-        Restore, events, upgrade::FormerVersion,
+        Restore, upgrade::FormerVersion,
     },
     message,
     resource::{Resource, Spec},
@@ -215,6 +215,8 @@ impl Served for Database {
                 size_mib: status.backup.size_mib,
             }),
             locale: self.locale.clone(),
+            default_locale: self.defaults.locale.clone(),
+            default_time_zone: self.defaults.time_zone.clone(),
             settings: self.settings.clone(),
             encryption: encryption::of_database(state, resource.id, self),
             public: self.outside.as_ref().and_then(|outside| {
@@ -314,7 +316,7 @@ impl Made for Database {
             source.map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |it| it.resources);
         let mut users = source.map(|it| it.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
-        let mut database = Self {
+        let database = Self {
             engine,
             members: body.members.unwrap_or(3),
             resources: Resources {
@@ -337,16 +339,14 @@ impl Made for Database {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
+            defaults: settings::defaults(look.state, engine, source),
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
-            settings: source.map(|it| it.settings.clone()).unwrap_or_default(),
+            settings: source.map(|source| settings::of_copy(look.state, source)).unwrap_or_default(),
             encryption: match body.encrypted.unwrap_or(look.state.keys.is_enabled()) {
                 true => Encryption::FromCreation,
                 false => Encryption::Off,
             },
         };
-        if source.is_some() && look.state.level >= Level::FIFTH {
-            database.pause_events(events::WHEN_BOUND);
-        }
         settings::check_memory(&database, invalid);
         Some(Spec::Database(database))
     }

@@ -1,9 +1,12 @@
 //! Imports images, volumes, shares and databases.
 
+use std::collections::BTreeMap;
+
 use scp_client::{
     client::Client,
     v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource, ResourceKind},
 };
+use scp_model::region::UTC;
 use scp_package::push::new_password;
 
 use super::{Head, Import, Progress, found};
@@ -27,6 +30,14 @@ fn is_temporary(it: &v1::Reference) -> bool {
 /// Finds the project's own image, ignoring those that other projects share. `project` is an ID.
 pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Option<v1::Image>> {
     Ok(found(client.get_image(name, Some(project)).await)?.filter(|it| it.project.id == project))
+}
+
+/// The settings that make a new database behave like the exported one, also in a city with another time zone.
+fn kept_settings(exported: &v1::Database, new: &v1::Database) -> BTreeMap<String, Option<String>> {
+    let zone = exported.default_time_zone.as_deref().unwrap_or(UTC);
+    let name = exported.time_zone_setting().filter(|_| exported.default_time_zone != new.default_time_zone);
+    let zone = name.map(|name| (name.to_owned(), zone.to_owned()));
+    zone.into_iter().chain(exported.settings.clone()).map(|(name, value)| (name, Some(value))).collect()
 }
 
 impl Import<'_> {
@@ -148,7 +159,7 @@ impl Import<'_> {
         let first = DatabaseChange {
             members: is_alone.then_some(1),
             user: Some(owner.clone()),
-            settings: it.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            settings: kept_settings(it, &made.spec),
             ..Default::default()
         };
         let inner = it.databases.iter().filter(|it| !made.spec.databases.contains(it));

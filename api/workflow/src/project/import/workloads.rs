@@ -248,6 +248,8 @@ impl Import<'_> {
             serving: it.serving.clone(),
             stated: Some(it.stated.clone()).filter(|stated| !stated.is_empty()),
             env: variables.map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+            time_zone: Some(it.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
+            locale: Some(it.locale.clone().unwrap_or_default()),
             memory_mib: Some(it.memory_mib),
             vcpus: Some(it.vcpus),
             bind: binds,

@@ -173,7 +173,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (found, binding) = (find(name, app).await?, options.clone());
             let options = DatabaseOptions::default();
             let wanted = services::database(database.clone(), None, binding, options);
-            (name, AppChange { bind: vec![bind(&owner(&found), &wanted, app).await?], ..none })
+            (name, AppChange { bind: vec![bind(&owner(&found), &wanted, app).await?.bind], ..none })
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
         Command::Mount(mount) => {

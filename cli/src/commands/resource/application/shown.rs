@@ -111,6 +111,7 @@ impl Shown for v1::App {
             ),
             ("shared", lines(self.mounts.iter().map(mount))),
             ("env", variables(&self.env)),
+            ("time zone", self.time_zone.clone().unwrap_or_default()),
             ("cron", lines(self.cron.iter().map(job))),
             ("network", name(self.network.as_ref())),
             ("security groups", names(&self.security_groups)),

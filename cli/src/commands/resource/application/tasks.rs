@@ -80,7 +80,7 @@ pub enum Cron {
         /// The five fields of crontab, such as "30 2 * * *", or a word such as @daily
         #[arg(long)]
         schedule: String,
-        /// The schedule's time zone, such as Europe/Lisbon; UTC by default
+        /// The schedule's time zone, such as Europe/Lisbon [default: the application's, or else the city's]
         #[arg(long, value_name = "ZONE", alias = "timezone", value_parser = scp_package::time_zone::checked)]
         time_zone: Option<String>,
         /// The command, after --; a single word is run by sh -c

@@ -95,7 +95,11 @@ impl Shown for Database {
             ("two passwords", self.rotating_users.join(", ")),
             ("databases", self.databases.join(", ")),
             ("extensions", self.extensions.join(", ")),
-            ("locale", self.locale.clone().unwrap_or_default()),
+            ("locale", self.locale.clone().or_else(|| default_locale(self)).unwrap_or_default()),
+            (
+                "time zone",
+                self.stated_time_zone().or(self.default_time_zone.as_ref()).cloned().unwrap_or_default(),
+            ),
             (
                 "settings",
                 self.settings
@@ -117,6 +121,10 @@ impl Shown for Database {
             ("set aside", set_aside(aside, name)),
         ]
     }
+}
+
+fn default_locale(database: &Database) -> Option<String> {
+    database.default_locale.as_ref().map(|locale| format!("{locale}, or that of its dump"))
 }
 
 fn paused_events(database: &Database, name: &str) -> String {

@@ -94,6 +94,8 @@ fn failover(world: &mut World, line: &Line<'_>) -> Option<Command> {
             shutdown_timeout_s: number("shutdown"),
             maintenance_s: number("maintenance"),
             requires_second_factor: line.setting("second-factor").map(|word| word == "required"),
+            time_zone: line.setting("time-zone").map(str::to_owned),
+            locale: line.setting("locale").map(str::to_owned),
             ..SettingsChange::default()
         }),
         "hold-evacuation" => Command::HoldEvacuation(HoldEvacuation {

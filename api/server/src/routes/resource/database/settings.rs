@@ -4,9 +4,10 @@ use axum::extract::Path;
 use scp_model::{
     Kind, Level,
     database::{
-        Database, locale,
+        Database, Engine, events, locale,
         settings::{self, Setting, Values},
     },
+    region::Region,
 };
 use scp_state::State;
 
@@ -90,14 +91,36 @@ pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
     }
 }
 
+/// The settings of a restored copy of `source`.
+pub(super) fn of_copy(state: &State, source: &Database) -> settings::Settings {
+    let mut copy = source.clone();
+    if state.level >= Level::FIFTH {
+        copy.pause_events(events::WHEN_BOUND);
+    }
+    copy.settings
+}
+
+/// The default region of a new database: that of the database that is being restored, or else the city's.
+pub(super) fn defaults(state: &State, engine: Engine, source: Option<&Database>) -> Region {
+    if let Some(source) = source {
+        return source.defaults.clone();
+    }
+
+    // MariaDB's default collation suits the languages that have no sort order of their own. Another one would
+    // only make comparisons fail, with tables and variables that name just a character set.
+    let mut region = state.region();
+    region.locale.take_if(|locale| engine == Engine::Mysql && locale::has_default_order(locale));
+    region
+}
+
 /// Validates the locale. `source` is the database that is being restored.
 pub(super) fn locale(text: Option<&str>, source: Option<&Database>) -> Result<Option<String>, String> {
-    let unknown =
-        || format!("is unknown. Write pt-PT or pt, with one of: {}", locale::languages().join(", "));
-    let requested = text.map(|text| locale::parse(text).ok_or_else(unknown)).transpose()?;
+    let requested = text.map(locale::checked).transpose()?;
     match source {
         None => Ok(requested),
-        Some(source) if requested.is_none() || requested == source.locale => Ok(source.locale.clone()),
+        Some(source) if requested.is_none() || requested.as_ref() == source.effective_locale() => {
+            Ok(source.locale.clone())
+        }
         Some(_) => Err("stays in a restore. For another one, export and import".into()),
     }
 }

@@ -52,6 +52,9 @@ pub struct PushDatabase {
     pub engine: Option<String>,
     /// The database within it, which is created if necessary.
     pub schema: Option<String>,
+    /// The application's database user, which is created. If a PostgreSQL dump has a role of that name, the user has only its grants.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     pub any_login: Option<bool>,
     pub scheme: Option<String>,
     pub memory_mib: Option<u64>,
@@ -99,6 +102,7 @@ impl From<WantedDatabase> for PushDatabase {
             engine: it.engine.map(|engine| engine.word().into()),
             name: it.name,
             schema: it.schema,
+            user: it.user,
             any_login: it.any_login,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
@@ -119,6 +123,7 @@ impl PushDatabase {
             engine: Engine::ALL.into_iter().find(|engine| Some(engine.word()) == self.engine.as_deref()),
             name: it.name,
             schema: it.schema,
+            user: it.user,
             any_login: it.any_login,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
@@ -263,21 +268,44 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
     let Binding { change, user, schema, bind } = owner.binding(&wanted.wanted(), &database);
+    let role = wanted.user.as_ref().filter(|_| bind.user.is_some());
+    role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
     if let Some(change) = change {
         client.change_resource::<Database>(&database.id, None, &change).await?;
         wait::database(host, client, &database.id).await?;
     }
     let mut region = DumpRegion::default();
-    if let Some((dump, user)) = wanted.dump.as_ref().zip(user.as_ref()) {
-        let seeded =
-            dump::load(&DatabaseLogin::of(&database, &schema, user), dump, Purpose::Seed, host).await;
-        if bind.user.is_none() {
+    if let Some((dump, mut user)) = wanted.dump.as_ref().zip(user) {
+        // The dump may restrict the stated user, so another one imports it.
+        if role.is_some() {
+            user = owner.import_user();
+            let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };
+            client.change_resource::<Database>(&database.id, None, &change).await?;
+            wait::database(host, client, &database.id).await?;
+        }
+        let is_temporary = bind.user.as_ref() != Some(&user.name);
+        let purpose = if is_temporary { Purpose::Seed } else { Purpose::SeedWithoutRole };
+        let seeded = dump::load(&DatabaseLogin::of(&database, &schema, &user), dump, purpose, host).await;
+        if is_temporary {
             let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
             client.change_resource::<Database>(&database.id, None, &change).await?;
         }
         region = seeded?.region;
     }
     Ok(Bound { bind, region })
+}
+
+/// Refuses to replace the password of an existing user. After an interruption, the user is that of the earlier attempt.
+fn check_user_is_new(database: &Resource<Database>, user: &String, host: &dyn Host) -> Result<()> {
+    if !database.spec.users.contains(user) || host.attempt().is_some_and(|attempt| attempt.number > 1) {
+        return Ok(());
+    }
+    let name = &database.name;
+    Err(Error::new(Exit::Refused, "name_taken", format!("the database {name} already has the user {user}"))
+        .because("the application would replace its password")
+        .remedy(format!(
+            "choose another name, or remove the user first: scpctl db user remove {name} {user}"
+        )))
 }
 
 async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn Host) -> Result<()> {

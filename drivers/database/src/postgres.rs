@@ -49,6 +49,8 @@ use crate::engine::{
 const PORT: u16 = 5432;
 /// The role that owns all objects that users create, so that any user can be dropped.
 const OWNERS: &str = "scp_owners";
+/// The group of the roles that a dump has created. They have only the dump's grants.
+const RESTRICTED: &str = "scp_restricted";
 const QUICK_START: Duration = Duration::from_secs(5);
 /// Poll slowly, because each attempt to connect costs a process and a line in the log.
 const SLOW_START_POLL: Duration = Duration::from_millis(200);
@@ -432,7 +434,7 @@ impl Engine for Postgres {
         // A step that fails does not hold up the others.
         let mut outcome = Ok(());
         for role in unwanted {
-            outcome = outcome.and(self.drop_role(&role).await);
+            outcome = outcome.and(self.remove_user(&role).await);
         }
         for schema in &asked.schemas {
             self.make_schema(schema).await?;

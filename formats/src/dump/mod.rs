@@ -21,6 +21,7 @@ mod mariadb;
 mod postgres;
 mod program;
 mod region;
+mod roles;
 pub(crate) mod script;
 mod statement;
 #[cfg(test)]
@@ -38,6 +39,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::container::{read as unpack, read_from as unpack_from};
 pub use self::program::{ROOTS, postgres_program, program_name};
 pub use self::region::{Region, SortOrder};
+pub use self::roles::{Membership, Roles};
 use self::{
     ending::Endings,
     region::Regions,
@@ -70,6 +72,8 @@ pub struct Options {
     pub only: Option<String>,
     /// Whether to accept a missing trailer, because the dump was edited.
     pub is_edited: bool,
+    /// The [owner](Roles::owner) that an earlier pass over the same dump has found.
+    pub owner: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +86,8 @@ pub struct Report {
     pub digest: Digest,
     pub creates_tables: bool,
     pub region: Region,
+    /// The roles that must exist before the SQL runs.
+    pub roles: Roles,
 }
 
 impl Report {
@@ -281,7 +287,7 @@ impl Translation<'_> {
         let report = if is_wanted { &mut self.report } else { &mut discarded };
         report.creates_tables |= statement.starts_any(&["CREATE TABLE", "CREATE UNLOGGED TABLE"]);
         let action = match self.options.engine {
-            Engine::Postgres => self.postgres.adapt(statement, report),
+            Engine::Postgres => self.postgres.adapt(statement, self.options.owner.as_deref(), report),
             Engine::MariaDb => match self.sequences.adapt(statement) {
                 Action::Keep => mariadb::adapt(statement, self.database.as_deref(), report),
                 other => other,

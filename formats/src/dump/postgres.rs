@@ -7,23 +7,16 @@ const SERVER_EXTENSIONS: [&str; 6] =
     ["adminpack", "pg_buffercache", "pg_repack", "pg_stat_statements", "pgaudit", "pgstattuple"];
 /// Schemas that PostGIS creates, and that the platform therefore owns.
 const POSTGIS_SCHEMAS: [&str; 2] = ["topology", "tiger"];
-const MISSING_OBJECT: &str =
+pub const MISSING_OBJECT: &str =
     "undefined_table OR undefined_column OR undefined_object OR undefined_function OR invalid_schema_name";
 
 /// Features that an import leaves out, each with the patterns of its SQL statements.
 const OMITTED: [(&str, &[&str]); 7] = [
     (
-        "left out owners and grants",
-        &[
-            "GRANT|REVOKE",
-            "ALTER DEFAULT PRIVILEGES",
-            "REASSIGN OWNED",
-            "SET|RESET SESSION AUTHORIZATION",
-            "SET|RESET ROLE",
-            "SECURITY LABEL",
-        ],
+        "left out changes of the session's role, and security labels",
+        &["REASSIGN OWNED", "SET|RESET SESSION AUTHORIZATION", "SET|RESET ROLE", "SECURITY LABEL"],
     ),
-    ("left out roles", &["CREATE|ALTER|DROP ROLE|USER|GROUP"]),
+    ("left out the passwords and attributes of roles", &["CREATE|ALTER|DROP ROLE|USER|GROUP"]),
     (
         "left out the old database's name and settings",
         &[
@@ -73,9 +66,13 @@ pub struct Rules {
 }
 
 impl Rules {
-    pub fn adapt(&mut self, statement: &mut Statement, report: &mut Report) -> Action {
+    /// `owner` is the role that owns most of the dump's tables.
+    pub fn adapt(&mut self, statement: &mut Statement, owner: Option<&str>, report: &mut Report) -> Action {
         if statement.is_insert() {
             return Action::Keep;
+        }
+        if let Some(action) = report.roles.adapt(statement, owner) {
+            return action;
         }
         if let Some(note) = omission(statement) {
             return Action::Omit(note);
@@ -120,18 +117,12 @@ impl Rules {
             || statement.starts("ALTER") && statement.find("DROP").is_some();
         let sets_postgis_sequence = statement.starts("SELECT pg_catalog . setval (")
             && statement.name(5).split_once('.').is_some_and(|(schema, _)| POSTGIS_SCHEMAS.contains(&schema));
-        // A restrictive policy for several roles must not be skipped, because the roles that do exist would
-        // get more access.
-        let restricts_several = statement.find("RESTRICTIVE").and(statement.find("TO ? ,")).is_some();
         if !self.has_created && statement.starts("DROP SCHEMA") {
             Some("invalid_schema_name OR insufficient_privilege THEN NULL".into())
-        } else if !self.has_created && drops || statement.starts("COMMENT ON POLICY") {
+        } else if !self.has_created && drops {
             Some(format!("{MISSING_OBJECT} THEN NULL"))
         } else if statement.starts("COMMENT ON SCHEMA") || sets_postgis_sequence {
             Some("insufficient_privilege THEN NULL".into())
-        } else if statement.starts("CREATE POLICY") && statement.find("TO").is_some() && !restricts_several {
-            let policy = statement.name(2).replace(['\'', '\\', '$'], "");
-            Some(format!("undefined_object THEN RAISE WARNING 'left out policy %: %', '{policy}', SQLERRM"))
         } else {
             None
         }
@@ -168,15 +159,6 @@ fn connected_database(arguments: &str) -> String {
 }
 
 fn omission(statement: &Statement) -> Option<&'static str> {
-    let count = statement.token_count();
-    let last_action_sets_owner =
-        statement.starts("ALTER") && statement.is(count.saturating_sub(3), "OWNER TO ?");
-    // Omit only pure ownership changes: not the renaming of a column (`RENAME owner TO x`), nor an `ALTER` with further actions.
-    let has_other_action =
-        statement.find("RENAME").is_some() || statement.is(count.saturating_sub(4), ", OWNER");
-    if last_action_sets_owner && !has_other_action {
-        return Some(OMITTED[0].0);
-    }
     if statement.starts("SET default_tablespace = ?") && !statement.name(3).is_empty() {
         return Some("left out tablespaces");
     }
@@ -205,7 +187,6 @@ fn extension(statement: &mut Statement, report: &mut Report) -> Action {
 fn adapt_definition(statement: &mut Statement, report: &mut Report) {
     if statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.remove(3..5);
-        report.note(OMITTED[0].0);
     }
     // `public` exists already, and so do the schemas of installed extensions.
     if statement.equals("CREATE SCHEMA ?") || statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {

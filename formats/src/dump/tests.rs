@@ -5,7 +5,7 @@ use std::process::Command;
 use super::{Engine::MariaDb, Engine::Postgres, *};
 
 fn options(engine: Engine) -> Options {
-    Options { engine, only: None, is_edited: false }
+    Options { engine, only: None, is_edited: false, owner: None }
 }
 
 fn translated(sql: &str, options: &Options) -> Result<String, DumpError> {
@@ -121,7 +121,7 @@ fn postgres_statements_that_need_the_old_server_are_adapted() {
     assert_adapted(
         Postgres,
         &[
-            ("ALTER FUNCTION f(a int,\nb int) OWNER TO \"Old\";", ""),
+            ("ALTER FUNCTION f(a int,\nb int) OWNER TO postgres;", ""),
             ("ALTER TABLE t RENAME owner TO holder;", "ALTER TABLE t RENAME owner TO holder;"),
             ("\\restrict Abc\nSET transaction_timeout = 0;\n\\unrestrict Abc", ""),
             ("SET default_tablespace = fast; SET default_tablespace = '';", "SET default_tablespace = '';"),
@@ -135,7 +135,7 @@ fn postgres_statements_that_need_the_old_server_are_adapted() {
                 "CREATE TABLE t (a int GENERATED ALWAYS AS ((1)) STORED);",
             ),
             (
-                "SET standard_conforming_strings = off; DO '\\';'; REVOKE x;",
+                "SET standard_conforming_strings = off; DO '\\';'; REVOKE x FROM y;",
                 "SET standard_conforming_strings = off;DO '\\';';",
             ),
             (
@@ -244,14 +244,51 @@ fn a_dump_states_the_sort_order_and_the_time_zone_of_its_database() {
         (Postgres, "CREATE DATABASE a LOCALE = 'C' ICU_LOCALE = 'sv-SE';", locale("sv-SE")),
         (Postgres, "-- CREATE DATABASE a LC_COLLATE = 'C.UTF-8';\n", Some(SortOrder::CodePoints)),
         (Postgres, "CREATE DATABASE a LOCALE = 'Portuguese_Portugal.1252';", None),
-        (Postgres, "CREATE DATABASE a LOCALE 'el'; CREATE DATABASE b LOCALE 'fr';\n\\connect b\n", locale("fr")),
+        (
+            Postgres,
+            "CREATE DATABASE a LOCALE 'el'; CREATE DATABASE b LOCALE 'fr';\n\\connect b\n",
+            locale("fr"),
+        ),
         (MariaDb, "CREATE DATABASE a /*!40100 COLLATE utf8_czech_ci */;", collation("utf8mb4_czech_ci")),
-        (MariaDb, "CREATE TABLE t (a text COLLATE utf8mb4_bin) CHARSET=utf8mb4;", collation("utf8mb4_general_ci")),
+        (
+            MariaDb,
+            "CREATE TABLE t (a text COLLATE utf8mb4_bin) CHARSET=utf8mb4;",
+            collation("utf8mb4_general_ci"),
+        ),
         (MariaDb, "CREATE TABLE t (a text) CHARSET=latin1;", None),
     ] {
         assert_eq!(report(&format!("{sql}DO 1;"), engine).region.sort_order, expected, "{sql}");
     }
 
-    let zone = report("ALTER DATABASE a SET \"TimeZone\" TO 'Europe/Athens'; DO 1;", Postgres).region.time_zone;
+    let zone =
+        report("ALTER DATABASE a SET \"TimeZone\" TO 'Europe/Athens'; DO 1;", Postgres).region.time_zone;
     assert_eq!(zone.as_deref(), Some("Europe/Athens"));
+}
+
+#[test]
+fn all_roles_but_the_owner_are_restricted_to_their_grants() {
+    let dump =
+        "GRANT reports TO ana; GRANT app TO admin; ALTER TABLE t OWNER TO app; ALTER VIEW v OWNER TO \"Etl\";
+        CREATE POLICY p ON t TO reports, app USING (true); REVOKE ALL ON t FROM app;
+        GRANT SELECT, MAINTAIN ON TABLE t TO reports; GRANT ALL ON DATABASE d TO other;
+        ALTER DEFAULT PRIVILEGES FOR ROLE app GRANT SELECT ON TABLES TO reports;";
+    let roles = report(dump, Postgres).roles;
+    assert_eq!(Vec::from_iter(roles.restricted()), ["Etl", "ana", "reports"]);
+    assert_eq!(
+        Vec::from_iter(roles.memberships()),
+        [&Membership { role: "reports".into(), member: "ana".into() }]
+    );
+
+    let sql =
+        translated(dump, &Options { owner: roles.owner().map(Into::into), ..options(Postgres) }).unwrap();
+    let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
+    for kept in [
+        "GRANT ALL ON TABLE v TO \"Etl\"",
+        "TO reports, CURRENT_USER USING",
+        "GRANT SELECT ON TABLE t TO reports",
+        "ALTER DEFAULT PRIVILEGES GRANT SELECT",
+    ] {
+        assert!(sql.contains(kept), "{kept} in {sql}");
+    }
+    assert!(!sql.contains("app") && !sql.contains("other"), "{sql}");
 }

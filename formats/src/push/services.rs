@@ -42,6 +42,8 @@ pub struct WantedDatabase {
     pub engine: Option<Engine>,
     /// The logical database, which is created if necessary.
     pub schema: Option<String>,
+    /// The application's database user. Default: one that is named after the application.
+    pub user: Option<String>,
     pub any_login: Option<bool>,
     pub scheme: Option<String>,
     /// Memory of a newly created database.
@@ -204,17 +206,21 @@ impl<'a> Owner<'a> {
     }
 
     /// Plans a binding. The application gets its own user, so a new password for the database's first user
-    /// does not lock it out. In both engines all users may do everything with all tables.
+    /// does not lock it out. A user may do everything with all tables, unless a dump has restricted it.
     pub fn binding(&self, wanted: &WantedDatabase, database: &Resource<Database>) -> Binding {
         let spec = &database.spec;
         let bound =
             self.bound.iter().find(|it| it.database.id == database.id && spec.users.contains(&it.user));
         let schema = wanted.schema.clone().or_else(|| bound.map(|it| it.schema.clone()));
         let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
-        let login = |purpose| DatabaseUser { name: joined(self.name, purpose), password: new_password() };
+        let bound = bound.filter(|bound| wanted.user.as_ref().is_none_or(|user| *user == bound.user));
+        let name = wanted.user.clone().unwrap_or_else(|| joined(self.name, "app"));
         // The password of an existing binding cannot be read, so an import needs a temporary user.
-        let user =
-            if bound.is_none() { Some(login("app")) } else { wanted.has_dump.then(|| login("import")) };
+        let user = if bound.is_none() {
+            Some(DatabaseUser { name, password: new_password() })
+        } else {
+            wanted.has_dump.then(|| self.import_user())
+        };
         let change = DatabaseChange {
             user: user.clone(),
             extension: wanted.extension.clone().filter(|it| !spec.extensions.contains(it)),
@@ -234,6 +240,11 @@ impl<'a> Owner<'a> {
             scheme: wanted.scheme.clone(),
         };
         Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }
+    }
+
+    /// A temporary database user that imports the application's dump.
+    pub fn import_user(&self) -> DatabaseUser {
+        DatabaseUser { name: joined(self.name, "import"), password: new_password() }
     }
 
     /// Plans the mounts of shared directories. One that is already mounted stays on its share, unless another

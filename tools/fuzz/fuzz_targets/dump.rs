@@ -10,7 +10,7 @@ use scp_package::{
 fuzz_target!(|bytes: &[u8]| {
     for (engine, is_edited) in [(Engine::Postgres, false), (Engine::Postgres, true), (Engine::MariaDb, true)]
     {
-        let options = Options { engine, only: None, is_edited };
+        let options = Options { engine, only: None, is_edited, owner: None };
         drop(dump::translate_sql(&mut &*bytes, &options, &mut std::io::sink()));
     }
     drop(Dump::scan("dump.sql", &mut &*bytes));

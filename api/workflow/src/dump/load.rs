@@ -57,6 +57,8 @@ pub enum Purpose {
     Import,
     /// The initial import by a push. If the database has tables, only the [recorded](super::record) dump is accepted, and changes nothing.
     Seed,
+    /// Like `Seed`, for a new binding that names no database user.
+    SeedWithoutRole,
     /// The dump is part of a project import. The database was created for it, and also gets the database
     /// settings that the dump records.
     Restore,
@@ -88,6 +90,7 @@ impl Load {
     pub(crate) fn run(&self, target: &Target) -> Result<Outcome> {
         let (import, context) = (Import { load: self, target }, target.context);
         let report = import.check()?;
+        import.check_role_is_stated(&report.roles)?;
         let loaded = match target.login.engine {
             Engine::Postgres => import.load_postgres(&report)?,
             Engine::MariaDb => import.load_mariadb(&report)?,
@@ -100,6 +103,7 @@ impl Load {
             for (note, times) in &report.notes {
                 context.say(&format!("  adapted: {note} ({})", count(*times, "time")));
             }
+            import.say_restricted(&report.roles);
         }
 
         let region = import.dump_region(&report.region, loaded == Loaded::IntoEmpty)?;
@@ -189,7 +193,7 @@ impl Import<'_> {
                 self.record_statement(report)?,
             ];
             let first = first.into_iter().flatten().collect::<Vec<_>>().join("; ");
-            self.send_to_postgres(&first, &report.extensions, || self.save(COMMITTING))?;
+            self.send_to_postgres(&first, report, || self.save(COMMITTING))?;
         }
         self.save(DONE).map_err(io_failed)?;
         if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
@@ -248,13 +252,15 @@ impl Import<'_> {
             // Do not clear the partial import, because users may have written to the database since.
             _ if is_partial => Err(Error::failed(format!("an earlier import into {name} was interrupted"))
                 .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
-                .remedy("to drop all its tables and import the dump, repeat the command with --replace-data")),
+                .remedy(
+                    "to drop all its tables and import the dump, repeat the command with --replace-data",
+                )),
             _ => Ok(tables.lines().all(|table| table == MARKER)),
         }
     }
 
     fn fill_mariadb(&self, first: &str, report: &Report) -> Result<()> {
-        self.send_to_mariadb(first)?;
+        self.send_to_mariadb(first, report)?;
         self.record_statement(report)?.map_or(Ok(()), |sql| self.target.query(&sql).map(drop))
     }
 

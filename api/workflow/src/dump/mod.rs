@@ -7,6 +7,7 @@ mod load;
 mod programs;
 mod record;
 mod region;
+mod roles;
 mod send;
 
 use std::time::Duration;

@@ -13,6 +13,7 @@ use scp_package::dump::{self, DumpError, Engine, Options, Report};
 use super::{
     Load, Purpose,
     programs::{self, Target},
+    roles,
 };
 use crate::{
     Error, Result,
@@ -67,9 +68,15 @@ impl Import<'_> {
         }
     }
 
-    fn translate(&self, output: &mut dyn Write) -> std::result::Result<Report, DumpError> {
+    /// `checked` is the report of the first pass, if this is the second.
+    fn translate(
+        &self,
+        checked: Option<&Report>,
+        output: &mut dyn Write,
+    ) -> std::result::Result<Report, DumpError> {
         let (dump, context, engine) = (&self.load.dump, self.target.context, self.target.login.engine);
-        let options = Options { engine, only: dump.only.clone(), is_edited: dump.edited };
+        let owner = checked.and_then(|report| report.roles.owner()).map(str::to_owned);
+        let options = Options { engine, only: dump.only.clone(), is_edited: dump.edited, owner };
         match context.directory() {
             Some(path) => dump::translate(path, &options, output),
             None => dump::unpack_from(context.input().map_err(DumpError::Read)?, engine, &mut |sql| {
@@ -81,7 +88,7 @@ impl Import<'_> {
     /// Checks the whole dump without sending anything to the database.
     pub(super) fn check(&self) -> Result<Report> {
         self.target.context.say(&format!("Checking {}.", self.shown()));
-        self.translate(&mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
+        self.translate(None, &mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
     }
 
     /// Loads the dump with psql in one transaction. `COMMIT` is sent only after the last statement has run
@@ -89,21 +96,22 @@ impl Import<'_> {
     pub(super) fn send_to_postgres(
         &self,
         first: &str,
-        extensions: &BTreeSet<String>,
+        report: &Report,
         may_commit: impl Fn() -> io::Result<()>,
     ) -> Result<()> {
         let mut psql = self.target.postgres("psql");
         psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]);
         psql.args(["--command", &format!("BEGIN; SET client_min_messages = warning; {first}")]);
-        if !extensions.is_empty() {
-            psql.args(extension_checks(extensions).iter().flat_map(|sql| ["--command", sql]));
+        if !report.extensions.is_empty() {
+            psql.args(extension_checks(&report.extensions).iter().flat_map(|sql| ["--command", sql]));
         }
         let commit = |input: &mut dyn Write, executed: &mpsc::Receiver<()>| {
             writeln!(input, "\n\\echo {COMMITTING}").and_then(|()| input.flush())?;
             executed.recv().map_err(io::Error::other)?;
             may_commit().and_then(|()| writeln!(input, "COMMIT;"))
         };
-        let Sent { progress, status, translated } = self.send(psql.arg("--file=-"), "", commit)?;
+        let Sent { progress, status, translated } =
+            self.send(psql.arg("--file=-"), &roles::creation(&report.roles), report, commit)?;
         let name = &self.target.login.name;
         let error = match translated {
             Ok(()) if status.success() && progress.is_committing => return Ok(()),
@@ -131,7 +139,7 @@ impl Import<'_> {
         Err(error.because(NOTHING))
     }
 
-    pub(super) fn send_to_mariadb(&self, first: &str) -> Result<()> {
+    pub(super) fn send_to_mariadb(&self, first: &str, report: &Report) -> Result<()> {
         let mut client = self.target.mariadb("mariadb");
         client.args(["--binary-mode", "--comments", "--unbuffered", "--show-warnings", "--skip-reconnect"]);
         client.args(["--skip-force", "--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
@@ -142,7 +150,7 @@ impl Import<'_> {
         );
         let start = format!("{first} SELECT '{STARTED}';");
         let Sent { progress, status, translated } =
-            self.send(client.arg(&self.target.login.database), &start, |input, _| writeln!(input))?;
+            self.send(client.arg(&self.target.login.database), &start, report, |input, _| writeln!(input))?;
         if progress.value_warnings > 0 {
             self.target.context.say(&format!(
                 "warning: MariaDB stored other values than the dump has ({}). Check the columns named above.",
@@ -175,6 +183,7 @@ impl Import<'_> {
         &self,
         client: &mut Command,
         start: &str,
+        report: &Report,
         end: impl Fn(&mut dyn Write, &mpsc::Receiver<()>) -> io::Result<()>,
     ) -> Result<Sent> {
         let mut child = self.target.spawn(client.stdin(Stdio::piped()).stdout(Stdio::piped()))?;
@@ -184,7 +193,7 @@ impl Import<'_> {
             let watching = scope.spawn(move || self.watch(stdout, &reached_end));
             let mut input = BufWriter::new(stdin);
             let translated = (input.write_all(start.as_bytes()).map_err(DumpError::Write))
-                .and_then(|()| self.translate(&mut input))
+                .and_then(|()| self.translate(Some(report), &mut input))
                 .and_then(|_| {
                     end(&mut input, &executed).and_then(|()| input.flush()).map_err(DumpError::Write)
                 });

@@ -203,7 +203,7 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
         Item::Share(_) => share_tar::check(file),
         Item::Dump(it, _) => {
             let engine = if it.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
-            let options = dump::Options { engine, only: None, is_edited: false };
+            let options = dump::Options { engine, only: None, is_edited: false, owner: None };
             let (checked, killed) =
                 with_limit(Limit::PROGRESS, || dump::translate(path, &options, &mut io::sink()));
             if let Some(error) = killed {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf};
 use scp_host::file::{ignore_missing, make_dir};
 use scp_model::followers::Asked;
 
-use super::{OWNERS, PORT, Postgres, ack_guard::LOG_LINE_PREFIX};
+use super::{OWNERS, PORT, Postgres, RESTRICTED, ack_guard::LOG_LINE_PREFIX};
 use crate::engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings};
 
 impl Postgres {
@@ -21,11 +21,7 @@ impl Postgres {
         self.write_main_config(mode != Mode::Primary)?;
         write_settings(dir.join("pg_ident.conf"), "")?;
         fs::File::options().create(true).append(true).open(dir.join("guard.conf"))?;
-        let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
-        let backups = format!("local replication {ADMIN} scram-sha-256\n");
-        let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
-        let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
-        write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
+        self.write_login_rules()?;
         let follows = mode == Mode::Replica { follows: true };
         // Start with an empty set of synchronous replicas. If this member is promoted, it then acknowledges
         // no commit until it is told which replicas must confirm commits.
@@ -38,6 +34,14 @@ impl Postgres {
             }
             Mode::Primary => ignore_missing(fs::remove_file(mark)),
         }
+    }
+
+    pub(super) fn write_login_rules(&self) -> io::Result<()> {
+        let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
+        let backups = format!("local replication {ADMIN} scram-sha-256\n");
+        let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
+        let users = format!("host all +{OWNERS},+{RESTRICTED} 127.0.0.1/32 scram-sha-256\n");
+        write_settings(self.conf().join("pg_hba.conf"), [admin, backups, replicas, users].concat())
     }
 
     pub(super) fn write_main_config(&self, is_standby: bool) -> io::Result<()> {

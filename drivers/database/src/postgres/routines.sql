@@ -51,3 +51,40 @@ BEGIN
 END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_set_locale(text);
+
+-- Makes sure that a role exists and has only the privileges that it is granted. It cannot log in until a user of its name is added.
+-- The calling user, and the first user, who is named after a database, stay owners.
+CREATE FUNCTION pg_catalog.scp_restrict_role(role_name name, member_of name DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    login name;
+BEGIN
+    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR role_name ~ '^(scp$|scp_|pg_|postgres$)' OR member_of ~ '^(scp$|scp_|pg_)' THEN
+        RAISE insufficient_privilege;
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = role_name) THEN
+        EXECUTE format('CREATE ROLE %I NOLOGIN IN ROLE scp_restricted', role_name);
+    ELSIF NOT pg_has_role(role_name, 'scp_owners', 'MEMBER') THEN
+        NULL;
+    ELSIF role_name = session_user OR role_name IN (SELECT datname FROM pg_database) THEN
+        RAISE WARNING 'user % stays an owner of all tables, so grants and policies do not restrict it', role_name;
+        RETURN;
+    ELSE
+        -- During a password rotation, the user has a second role.
+        FOR login IN SELECT rolname FROM pg_roles WHERE rolname = role_name
+            OR rolname ^@ 'scp_former_' AND oid IN (SELECT member FROM pg_auth_members WHERE roleid = quote_ident(role_name)::regrole)
+        LOOP
+            EXECUTE format('REVOKE scp_owners FROM %1$I; GRANT scp_restricted TO %1$I', login);
+            -- The user acted as the owner through a setting, which no statement may change in this kind of function.
+            DELETE FROM pg_db_role_setting WHERE setrole = quote_ident(login)::regrole AND 'role=scp_owners' = ANY (setconfig);
+            PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = login;
+        END LOOP;
+    END IF;
+
+    EXECUTE format('GRANT CONNECT, TEMPORARY ON DATABASE %I TO %I', current_database(), role_name);
+    IF NOT pg_has_role(member_of, 'scp_owners', 'MEMBER') THEN
+        EXECUTE format('GRANT %I TO %I', member_of, role_name);
+    END IF;
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_restrict_role(name, name);

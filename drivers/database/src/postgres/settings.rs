@@ -60,6 +60,7 @@ impl Postgres {
 
     pub(super) async fn reload_settings(&self) -> io::Result<()> {
         self.write_main_config(self.data().join("standby.signal").exists())?;
+        self.write_login_rules()?;
         self.query("SELECT pg_reload_conf()").await?;
         let settings = self.site.valid_settings(Engine::Postgres);
         match settings.iter().find(|(it, value)| self.is_missing_zone(it.name, value)) {

@@ -1,4 +1,6 @@
 //! PostgreSQL users. A role has one password, so during a rotation a second role holds the old password.
+//!
+//! A user is an owner of everything, unless a dump has created a restricted role of its name. That role outlasts the user.
 
 use std::{collections::BTreeMap, io};
 
@@ -6,22 +8,42 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use scp_model::{Name, database::verifiers};
 use sha2::{Digest as _, Sha256};
 
-use super::{OWNERS, Postgres, failed};
+use super::{OWNERS, Postgres, RESTRICTED, failed};
 use crate::engine::ADMIN;
+
+const FORMER_PREFIX: &str = "scp_former_";
+
+/// A role that exists in the engine.
+pub(super) struct Role {
+    name: String,
+    /// Empty if the role cannot log in.
+    verifier: String,
+    /// [`OWNERS`] or [`RESTRICTED`].
+    group: String,
+}
+
+impl Role {
+    /// Whether grants and policies need the role, even if it is no user.
+    fn is_lasting(&self) -> bool {
+        self.group == RESTRICTED && !self.name.starts_with(FORMER_PREFIX)
+    }
+}
 
 /// The role as which the proxy logs in for clients that have the former password.
 pub(crate) fn former_role(user: &str) -> String {
-    format!("scp_former_{user:.32}_{:.16x}", Sha256::digest(user))
+    format!("{FORMER_PREFIX}{user:.32}_{:.16x}", Sha256::digest(user))
 }
 
 /// The statements that bring a user's roles to the desired state, in one transaction. Roles that stay are
 /// removed from `known`.
-fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> String {
+fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> String {
     let (mut verifiers, second) = (verifiers(stored), former_role(user));
     let present = verifiers.next().unwrap_or_default();
     let (name, password) = (escape_identifier(user), escape_literal(present));
-    let changes = match known.remove(user) {
-        Some(before) if before == present => String::new(),
+    let before = known.remove(user);
+    let group = before.as_ref().map_or(OWNERS, |role| &role.group);
+    let changes = match &before {
+        Some(before) if before.verifier == present => String::new(),
         Some(_) => format!("ALTER ROLE {name} LOGIN PASSWORD {password};"),
         // Make the user act as the shared owner role, so that the objects it creates belong to all users.
         None => format!(
@@ -30,49 +52,65 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> St
     };
     // After a cancelled password rotation, keep the role that holds the old password, because that password
     // is the current one again and clients use the role.
-    let kept = known.get(&second).is_some_and(|it| it == present).then_some(present);
+    let kept = known.get(&second).is_some_and(|role| role.verifier == present).then_some(present);
     let Some(former) = verifiers.next().or(kept) else { return changes };
     let verb = if known.remove(&second).is_some() { "ALTER" } else { "CREATE" };
     let (second, password) = (escape_identifier(&second), escape_literal(former));
     let [from, to] = [&name, &second].map(|role| format!("{}::regrole", escape_literal(role)));
+    // Policies may compare a row with `current_user`.
+    let acts_as = if group == RESTRICTED {
+        format!("ALTER ROLE {second} SET role = {}", escape_literal(user))
+    } else {
+        String::new()
+    };
     format!(
-        "{changes} {verb} ROLE {second} LOGIN PASSWORD {password}; GRANT {OWNERS}, {name} TO {second};
+        "{changes} {verb} ROLE {second} LOGIN PASSWORD {password}; GRANT {group}, {name} TO {second};
          DELETE FROM pg_db_role_setting WHERE setrole = {to};
-         INSERT INTO pg_db_role_setting SELECT setdatabase, {to}, setconfig FROM pg_db_role_setting WHERE setrole = {from}"
+         INSERT INTO pg_db_role_setting SELECT setdatabase, {to}, setconfig FROM pg_db_role_setting WHERE setrole = {from};
+         {acts_as}"
     )
 }
 
 impl Postgres {
-    /// Creates and changes the users' roles. Returns the roles that are to be dropped.
-    pub(super) async fn settle_users(&self, users: &BTreeMap<Name, String>) -> io::Result<Vec<String>> {
+    /// Creates and changes the users' roles. Returns the roles of the users that are to be removed.
+    pub(super) async fn settle_users(&self, users: &BTreeMap<Name, String>) -> io::Result<Vec<Role>> {
         let owners = format!("SELECT 1 FROM pg_roles WHERE rolname = '{OWNERS}'");
         if self.query(&owners).await?.is_empty() {
             self.query(&format!("CREATE ROLE {OWNERS} NOLOGIN")).await?;
             self.query("REVOKE CONNECT ON DATABASE postgres, template1 FROM PUBLIC").await?;
         }
+        if self.query(&format!("SELECT 1 FROM pg_roles WHERE rolname = '{RESTRICTED}'")).await?.is_empty() {
+            self.query(&format!("CREATE ROLE {RESTRICTED} NOLOGIN")).await?;
+        }
         let known = format!(
-            "SELECT member.rolname, coalesce(member.rolpassword, '') FROM pg_auth_members
+            "SELECT member.rolname, coalesce(member.rolpassword, ''), groups.rolname FROM pg_auth_members
              JOIN pg_authid member ON member.oid = pg_auth_members.member
-             JOIN pg_authid owners ON owners.oid = roleid AND owners.rolname = '{OWNERS}'
+             JOIN pg_authid groups ON groups.oid = roleid AND groups.rolname IN ('{OWNERS}', '{RESTRICTED}')
              WHERE member.rolname <> '{ADMIN}'"
         );
         let rows = self.query(&known).await?.into_iter();
-        let pair = |row| <[String; 2]>::try_from(row).ok().map(|[name, password]| (name, password));
-        let mut known: BTreeMap<String, String> = rows.filter_map(pair).collect();
+        let roles = rows.filter_map(|row| <[String; 3]>::try_from(row).ok());
+        let mut known: BTreeMap<String, Role> =
+            roles.map(|[name, verifier, group]| (name.clone(), Role { name, verifier, group })).collect();
         for (user, stored) in users {
             self.query(&changes(user.as_str(), stored, &mut known)).await?;
         }
-        Ok(known.into_keys().collect())
+        Ok(known.into_values().filter(|role| !role.is_lasting() || !role.verifier.is_empty()).collect())
     }
 
-    /// Drops a role. Its objects pass to the owner role that all users share, and its privileges are revoked.
-    pub(super) async fn drop_role(&self, role: &str) -> io::Result<()> {
-        let (literal, name) = (escape_literal(role), escape_identifier(role));
+    pub(super) async fn remove_user(&self, role: &Role) -> io::Result<()> {
+        let (literal, name) = (escape_literal(&role.name), escape_identifier(&role.name));
         self.query(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await?;
         self.query(&format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
         ))
         .await?;
+        if role.is_lasting() { Ok(()) } else { self.drop_role(&role.name).await }
+    }
+
+    /// Drops a role. Its objects pass to the owner role that all users share, and its privileges are revoked.
+    async fn drop_role(&self, role: &str) -> io::Result<()> {
+        let name = escape_identifier(role);
         let databases = format!(
             "SELECT datname FROM pg_database WHERE datname = 'postgres'
                 OR oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = {}::regrole)",

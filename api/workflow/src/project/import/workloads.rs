@@ -225,7 +225,12 @@ impl Import<'_> {
         for bound in &it.databases {
             let database =
                 client.get_resource::<v1::Database>(&bound.database.name, Some(&self.project.id)).await?;
+            // Keep the user's name, on which its grants depend. A user of several applications can have only one password.
+            let bindings = self.source.apps.iter().flat_map(|app| &app.spec.databases);
+            let uses =
+                bindings.filter(|other| other.database.id == bound.database.id && other.user == bound.user);
             let wanted = WantedDatabase {
+                user: (uses.count() == 1).then(|| bound.user.clone()),
                 schema: Some(bound.schema.clone()),
                 any_login: Some(bound.any_login),
                 scheme: bound.scheme.clone(),

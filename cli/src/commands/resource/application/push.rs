@@ -203,6 +203,7 @@ impl Args {
         let has_flags = self.import.is_some()
             || !self.database.db_setting.is_empty()
             || self.binding.db_name.is_some()
+            || self.binding.db_user.is_some()
             || self.binding.any_login.is_some()
             || self.binding.scheme.is_some();
         let mut stated = settings.databases.clone().unwrap_or_default();
@@ -220,7 +221,12 @@ impl Args {
             let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
             let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
             let db_setting = it.settings.into_iter().chain(stated).collect();
-            let binding = BindOptions { db_name: flags.db_name.or(it.schema), any_login, scheme };
+            let binding = BindOptions {
+                db_name: flags.db_name.or(it.schema),
+                db_user: flags.db_user,
+                any_login,
+                scheme,
+            };
             let options = DatabaseOptions { db_setting, ..self.database };
             PushDatabase {
                 dump: dump.take(),
@@ -236,7 +242,7 @@ impl Args {
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let (dump, _spooled) = args.import.as_deref().map(dumps::open).transpose()?.unzip();
-let dump = dump.map(|dump| Dump { replace_data: args.replace_data, ..dump });
+    let dump = dump.map(|dump| Dump { replace_data: args.replace_data, ..dump });
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
     let prepared = scp_package::prepare(&request)?;

@@ -11,6 +11,9 @@ pub struct BindOptions {
     /// The database within it, which is created if necessary; for a name that is hard-coded in the package
     #[arg(long, value_name = "NAME")]
     pub db_name: Option<String>,
+    /// Name of the application's database user; a role of a PostgreSQL dump has only its grants [default: APP-app]
+    #[arg(long, value_name = "USER")]
+    pub db_user: Option<String>,
     /// Accept any user and password at localhost, for a hard-coded login [default: true for PHP with MySQL]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub any_login: Option<bool>,
@@ -43,6 +46,7 @@ pub fn database(
         name,
         engine: engine.map(|it| it.word().into()),
         schema: binding.db_name,
+        user: binding.db_user,
         any_login: binding.any_login,
         scheme: binding.scheme,
         memory_mib: options.db_memory,

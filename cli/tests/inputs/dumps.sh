@@ -27,3 +27,19 @@ pg_values() {
     query pg 'SELECT md5(t::text) FROM v_types t; SELECT t FROM "v_odd "" \ é" t; SELECT last_value FROM v_types_id_seq;
         SELECT md5(lo_get(n::oid)) FROM generate_series(9, 10) n' -d "$1"
 }
+
+# move NAME OPTIONS…: pushes a page that prints its time zone and its rows of the table resident.
+move() {
+    mkdir -p site && cat >site/index.php <<'END' && scpctl app push site --name "$1" --share-size 64MiB "${@:2}"
+<?php
+$is_mysql = getenv('DB_PORT') == 3306;
+$db = new PDO(($is_mysql ? 'mysql' : 'pgsql') . ':host=127.0.0.1;dbname=' . getenv('DB_NAME'), getenv('DB_USER'), getenv('DB_PASSWORD'));
+echo date_default_timezone_get(), ' ', $db->query($is_mysql ? 'SELECT @@time_zone' : 'SHOW timezone')->fetchColumn(), ' ';
+echo implode(' ', $db->query('SELECT name FROM resident ORDER BY name')->fetchAll(PDO::FETCH_COLUMN)), " .\n";
+END
+}
+moved() { scpctl app run "$1" -- php index.php; }
+
+# in_reg USER SQL: with the password in reg.USER.
+in_reg() { PGPASSWORD=$(cat "reg.$1") scpctl db connect reg -U "$1" -- -qAt -F ' ' -v ON_ERROR_STOP=1 -c "$2"; }
+in_copy() { MYSQL_PWD=$(cat before.password) scpctl db connect before -d old -- -BNe "$1"; }

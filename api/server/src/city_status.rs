@@ -78,7 +78,7 @@ pub(crate) async fn status(
     let seen = Seen {
         by: cluster.node(),
         at: cluster.now(),
-        nodes_shown: projects.is_none(),
+        projects: projects.clone(),
         services,
         failing_balancers,
         without_outside_backup: view::without_outside_backup(state, &folders, cluster.now(), is_visible),

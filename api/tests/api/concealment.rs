@@ -1,10 +1,10 @@
-//! Tests that errors reveal no names from projects that the caller does not belong to.
+//! Tests that errors, notes and warnings reveal no names from projects that the caller does not belong to.
 
 use axum::http::Method;
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::city::FakeCity;
+use crate::{apps::package, city::FakeCity};
 
 #[tokio::test]
 async fn a_taken_id_does_not_reveal_its_name_to_another_project() {
@@ -48,4 +48,26 @@ async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
     }
     let audit = city.get("reader", "/v1/audit").await.ok().to_string();
     assert!(audit.contains("a volume of another project") && !audit.contains("secret"), "{audit}");
+}
+
+#[tokio::test]
+async fn the_status_names_an_object_only_to_those_who_may_see_it() {
+    let city = FakeCity::risen().await;
+    let program = json!({ "runtime": "node", "root": "node18", "command": "node app.js" });
+    let settings = json!({ "package": package(&city, "member").await, "program": program });
+    city.post("member", "/v1/apps", json!({ "name": "secret-app", "settings": settings })).await.ok();
+    let upload = format!("/v1/images/{}?name=secret-image", Uuid::new_v4());
+    let upload = city.by("member", Method::PUT, &upload).header("content-length", "4");
+    upload.body("application/octet-stream", "disk").send().await.ok();
+    city.post("member", "/v1/volumes", json!({ "name": "secret-volume", "size_mib": 1 })).await.ok();
+    // With a second server, the image is on too few of them.
+    city.add_node("second");
+
+    let status = async |user: &str| city.get(user, "/v1/status").await.ok().to_string();
+    assert!(status("admin").await.contains("secret-image"));
+    assert!(status("member").await.contains("secret-app"));
+    for user in ["stranger", "operator", "auditor"] {
+        let status = status(user).await;
+        assert!(!status.contains("secret-"), "{user}: {status}");
+    }
 }

@@ -137,7 +137,8 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
     let (id, what, remedy) = match subject {
         OpSubject::Image(id) => {
             let Some(image) = state.compute.images.get(id) else { return };
-            (id.to_string(), format!("image {}", image.name), format!("scpctl image show {}", image.name))
+            let name = names.of(&image.name, image.id);
+            (id.to_string(), format!("image {name}"), format!("scpctl image show {name}"))
         }
         OpSubject::Unit(Unit::Replica(id) | Unit::Head(id)) => {
             let Some(volume) = volume(*id) else { return };

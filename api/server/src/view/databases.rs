@@ -19,10 +19,10 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     for (resource, _) in state.each::<Database>() {
         let Some(status) = state.storage.databases.get(&resource.id) else { continue };
         if status.is_lost() {
-            let message = format!("database {} was lost with the servers that had it", resource.name);
+            let name = names.of(&resource.name, resource.id);
+            let message = format!("database {name} was lost with the servers that had it");
             let remedy = format!(
-                "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups: scpctl db delete {}",
-                resource.name
+                "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups: scpctl db delete {name}"
             );
             let remedy = super::backup_targets::remedy_for_loss(state).unwrap_or(remedy.as_str());
             out.add("database_lost", message, remedy).critical();

@@ -54,8 +54,8 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
         Some(snapshot) => snapshot.holders.iter().eq([&node]),
         None => image.holders().eq([node]),
     };
-    let images =
-        state.compute.images.values().filter(is_alone_here).map(|image| format!("image {}", image.name));
+    let images = state.compute.images.values().filter(is_alone_here);
+    let images = images.map(|image| format!("image {}", names.of(&image.name, image.id)));
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| {
             let current = status.primary.or(status.former).into_iter().chain(status.confirmed());

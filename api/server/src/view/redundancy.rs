@@ -56,7 +56,7 @@ pub(super) fn note(state: &State, seen: &Seen) -> Option<String> {
         .chain(volumes)
         .map(|it| format!("{} {}", it.key().kind.word(), seen.names.of(&it.name, it.id)))
         .collect();
-    let which = if seen.nodes_shown { format!(": {}", named(&single)) } else { String::new() };
+    let which = if seen.nodes_shown() { format!(": {}", named(&single)) } else { String::new() };
     (!single.is_empty() && state.nodes.len() > 1).then(|| {
         format!("some volumes or databases are set to one replica, and do not survive the loss of its server{which}")
     })

@@ -240,28 +240,36 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
-    let (services, names, settings) = (services(state, seen.at), seen.service_names(), state.settings);
+    let (services, settings) = (services(state, seen.at), state.settings);
+    let shown = |is_concerned: &dyn Fn(&Service<'_>) -> bool| {
+        let concerned = services.iter().filter(|service| is_concerned(service));
+        let titles: Vec<String> = concerned
+            .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
+            .collect();
+        (!titles.is_empty()).then(|| named(&titles))
+    };
+
     let when = match settings.update_window_h {
         0 => "The update window is off".to_owned(),
         _ => format!("They restart from {:02}:00 UTC", settings.update_hour),
     };
-    let outdated = listed(services.iter().filter(|it| it.is_outdated && !it.has_failed), names).map(|list| {
+    let outdated = shown(&|service| service.is_outdated && !service.has_failed).map(|list| {
         format!("services wait for a restart with security updates: {list}. {when}; to restart them now: scpctl app runtime update")
     });
     let month = v1::Time::from(state.time).to_string();
-    let is_unmaintained = |it: &&Service<'_>| {
+    let is_unmaintained = |it: &Service<'_>| {
         let has_ended =
             it.root.recipe().is_some_and(|it| month.get(..it.upstream_end.len()) > Some(it.upstream_end));
         has_ended && !is_end_of_life(state, &it.root)
     };
-    let unmaintained = listed(services.iter().filter(is_unmaintained), names).map(|list| {
+    let unmaintained = shown(&is_unmaintained).map(|list| {
         format!("only Debian still maintains the versions of {list}. See newer ones: scpctl app runtime list")
     });
     let vms = state
         .compute
         .vms
         .values()
-        .filter(|vm| vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown);
+        .filter(|vm| vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown());
     let vms: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
     let secure_boot = (!vms.is_empty()).then(|| format!("{}: {}", named(&vms), super::hardware::OLD_CAS));
     [outdated, unmaintained, secure_boot].into_iter().flatten().collect()

@@ -71,9 +71,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
     };
     let backup_note = |kind: Kind| {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
-        let names: Vec<String> = keys
-            .filter_map(|key| Some(seen.service_names().of(&state.resources.get(key)?.name, key.id)))
-            .collect();
+        let names: Vec<String> = keys.filter_map(|key| seen.name_of(state.resources.get(key)?)).collect();
         let count = plural(names.len() as u64, kind.word());
         (!names.is_empty()).then(|| {
             format!("no backup outside the servers is known for {count}: {}. {remedy}", named(&names))
@@ -83,7 +81,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
     let notes = [
         backup_note(Kind::Volume),
         backup_note(Kind::Database),
-        (seen.nodes_shown && !has_alert_address(state)).then(|| alerts.to_owned()),
+        (seen.nodes_shown() && !has_alert_address(state)).then(|| alerts.to_owned()),
     ];
     notes.into_iter().flatten().collect()
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_cluster::{Agreement, Contact, LiveNode, ServerCopy};
 use scp_model::{
-    Kind, NodeId, ResourceKey, Resources, Timestamp, VmId,
+    Kind, NodeId, ProjectId, ResourceKey, Resources, Timestamp, VmId,
     explain::Staying,
     node::{GRACE_MS, Liveness, Node},
+    resource::Resource,
     vm::{Vm, VmPhase},
 };
 use scp_state::State;
@@ -38,14 +39,14 @@ pub(crate) struct Seen {
     pub by: NodeId,
     /// That node's current time.
     pub at: Timestamp,
-    /// Whether the caller may see nodes.
-    pub nodes_shown: bool,
+    /// The caller's projects; `None` if the caller sees the entire city, including its nodes.
+    pub projects: Option<BTreeSet<ProjectId>>,
     /// Whether the caller may see the names of tenants' resources.
     pub names: Names,
     /// The services that the caller may see, with the results of their probes.
     pub services: Vec<Checked>,
     /// Load balancers whose members all fail their health checks.
-    pub failing_balancers: Vec<scp_model::resource::Resource>,
+    pub failing_balancers: Vec<Resource>,
     /// The caller's volumes and databases that have no backup outside the servers.
     pub without_outside_backup: Vec<ResourceKey>,
     /// Nodes that are marked down although their machines are reachable, so that only `scpd` is not responding.
@@ -63,10 +64,24 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Whether the names of services may be shown. For a tenant they always may, because the status lists
-    /// only that tenant's own services.
-    pub(super) fn service_names(&self) -> Names {
-        if self.nodes_shown { self.names } else { Names::Told }
+    pub(super) fn nodes_shown(&self) -> bool {
+        self.projects.is_none()
+    }
+
+    /// Whether the names in [`Self::services`] may be shown. For a tenant they always may, because that list has
+    /// only the tenant's own services.
+    fn service_names(&self) -> Names {
+        if self.nodes_shown() { self.names } else { Names::Told }
+    }
+
+    /// How a note refers to a resource. Returns `None` if the resource belongs to none of a tenant's projects.
+    pub(super) fn name_of(&self, resource: &Resource) -> Option<String> {
+        let is_shown =
+            |own: &BTreeSet<ProjectId>| resource.project.is_some_and(|project| own.contains(&project));
+        self.projects
+            .as_ref()
+            .is_none_or(is_shown)
+            .then(|| self.service_names().of(&resource.name, resource.id))
     }
 
     /// Whether a node responds. One that was not contacted counts as responding.
@@ -102,7 +117,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         health: facts.health().into(),
         services: Some(services::summary(&seen.services, seen.service_names())),
         without_outside_backup: Some(seen.without_outside_backup.len() as u64),
-        has_alert_address: seen.nodes_shown.then(|| safeguards::has_alert_address(state)),
+        has_alert_address: seen.nodes_shown().then(|| safeguards::has_alert_address(state)),
         city: city.map(|city| city.name.to_string()).unwrap_or_default(),
         country: city.map(|city| city.country.to_string()).unwrap_or_default(),
         answered_by: seen.by.to_string(),
@@ -115,7 +130,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         nodes_total: state.nodes.len() as u64,
         nodes_up: state.nodes_up().count() as u64,
         nodes: state.nodes.values().map(|node| brief(state, agreement, node, &seen)).collect(),
-        warnings: if seen.nodes_shown { warnings.list } else { services::own_warnings(&seen.services) },
+        warnings: if seen.nodes_shown() { warnings.list } else { services::own_warnings(&seen.services) },
         notes: notes(state, &seen),
         vms: counts(state),
         offered: resources(sum(&|node| {
@@ -140,7 +155,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .map(str::to_owned)
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
-        .chain(super::databases::diverged_notes(state, seen.names).into_iter().filter(|_| seen.nodes_shown))
+        .chain(super::databases::diverged_notes(state, seen.names).into_iter().filter(|_| seen.nodes_shown()))
         .chain(redundancy::note(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))
@@ -171,7 +186,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
         lacks_spare_room: seen.without_spare_room.is_some(),
         depends_on_san: state.on_one_san().next().is_some(),
         fewest_replicas: redundancy::fewest_replicas(state),
-        names_shown: seen.nodes_shown,
+        names_shown: seen.nodes_shown(),
     }
 }
 

@@ -140,7 +140,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     super::erasure::warn(state, seen.at, &mut out);
     super::federation::warn_of_links(state, seen, &mut out);
     super::federation::warn_of_countries(state, &mut out);
-    image_warnings(state, &mut out);
+    image_warnings(state, seen.names, &mut out);
     vm_warnings(state, seen.names, &mut out);
     drain_warnings(state, seen, &mut out);
     spare_room_warning(state, seen, &mut out);
@@ -272,11 +272,11 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     }
 }
 
-fn image_warnings(state: &State, out: &mut Warnings) {
+fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
     let held_by = |holders: usize| {
         let stored = state.compute.images.values().filter(|image| image.pending.is_none());
         let found = stored.filter(move |image: &&Image| image.holders().count() == holders);
-        found.map(|image| image.name.to_string()).collect::<Vec<_>>()
+        found.map(|image| names.of(&image.name, image.id)).collect::<Vec<_>>()
     };
     let lost = held_by(0);
     if !lost.is_empty() {

@@ -24,7 +24,7 @@ use axum::{
     response::Response,
 };
 use futures::future::join_all;
-use scp_cluster::{Cluster, Consistency};
+use scp_cluster::{Cluster, Consistency, Snapshot};
 use scp_model::{
     Actor, Command, Level, Name, ProjectId, Proposal, RequestId, Subject, UserId,
     command::{Attempt, RecordAttempt},
@@ -54,7 +54,9 @@ const LOGINS_MAX: u32 = 1000;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum length of a recorded path or reason.
 const TEXT_CHARACTERS_MAX: usize = 200;
-const NOBODY: UserId = UserId::from_u128(0);
+/// Maximum length of a recorded name.
+const NAME_CHARACTERS_MAX: usize = 60;
+pub(crate) const NOBODY: UserId = UserId::from_u128(0);
 
 /// Details of the current request that are collected for the audit log.
 #[derive(Default)]
@@ -115,7 +117,8 @@ pub(super) async fn observed(
     let (response, trail) = TRAIL.scope(RefCell::default(), traced).await;
     let status = response.status();
     let Some(actor) = trail.actor.filter(|_| status.as_u16() >= 400) else { return response };
-    let (who, failure) = (trail.visitor.map(|who| short(&who, 60)), Some(reason(&server, &response)));
+    let (who, failure) =
+        (trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX)), Some(reason(&server, &response)));
     let record = |attempt, subject| RecordAttempt {
         attempt,
         subject,
@@ -178,24 +181,64 @@ pub(super) async fn login(
         Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
         None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
     });
-    // Do not record an invalid name, because it may be a password typed into the wrong field.
-    let unknown = || Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string());
     let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
     let class = if failure.is_some() { Class::FailedLogin } else { Class::Login };
     let record = RecordAttempt {
         attempt: Attempt::Login,
         subject: user.map_or(Subject::City, |user| Subject::User(user.id)),
-        who: user.is_none().then(unknown),
+        who: user.is_none().then(|| typed_name(typed)),
         failure,
         omitted: 0,
     };
     limited(server, class, Actor::User(user.map_or(NOBODY, |user| user.id), address), record).await;
 }
 
+/// The text to record for a name that belongs to nobody. An invalid name is not recorded, because it may be a password
+/// typed into the wrong field.
+pub(super) fn typed_name(typed: &str) -> String {
+    Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string())
+}
+
+/// Who has tried to log in to staff-only sites, as far as that is known.
+#[derive(Default)]
+pub(super) struct StaffMember {
+    pub directory: Option<Name>,
+    /// The subject of the account; empty if it is unknown.
+    pub subject: String,
+    pub login: String,
+}
+
+/// Records a login to staff-only sites in the audit log.
+pub(super) async fn staff_login(
+    server: &Server,
+    member: StaffMember,
+    address: IpAddr,
+    failure: Option<&str>,
+) {
+    let Ok(Snapshot { state, .. }) = server.shared.cluster.read(Consistency::Stale).await else { return };
+    let user = state.users_of_subject(&member.subject).next().map(|user| user.id);
+    let attempt = match state.level >= Level::FIFTH {
+        true => Attempt::StaffLogin { directory: member.directory },
+        false => Attempt::Login,
+    };
+    let record = RecordAttempt {
+        attempt,
+        subject: user.map_or(Subject::City, Subject::User),
+        who: user.is_none().then(|| short(&member.login, NAME_CHARACTERS_MAX)),
+        failure: failure.map(|text| short(text, TEXT_CHARACTERS_MAX)),
+        omitted: 0,
+    };
+
+    let class = if failure.is_some() { Class::FailedStaffLogin } else { Class::StaffLogin };
+    limited(server, class, Actor::User(user.unwrap_or(NOBODY), Some(address.to_canonical())), record).await;
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Login,
     FailedLogin,
+    StaffLogin,
+    FailedStaffLogin,
     Denial,
 }
 
@@ -240,7 +283,10 @@ impl Budgets {
         };
         let source = (actor.without_address(), address);
         let written = window.sources.get(&source).copied();
-        let budget = if class == Class::Login { LOGINS_MAX } else { FAILURES_MAX };
+        let budget = match class {
+            Class::Login | Class::StaffLogin => LOGINS_MAX,
+            Class::FailedLogin | Class::FailedStaffLogin | Class::Denial => FAILURES_MAX,
+        };
         if window.written < budget && written.unwrap_or(0) < EACH_SOURCE_MAX {
             window.written += 1;
             *window.sources.entry(source).or_default() += 1;

@@ -22,3 +22,26 @@ approved_code() {
         --json "{\"challenge\":\"$(grep -oE '[0-9a-f]{64}' prompt)\"}" | cut -d'"' -f4
 }
 browser_login() { as_person login --browser --node 10.77.0.11 --ca ca.pem; }
+
+# A site that prints what it learns about its visitor.
+register_site() {
+    mkdir -p register &&
+        echo '<?php printf("user %s id %s.", $_SERVER["REMOTE_USER"], $_SERVER["HTTP_X_FORWARDED_USER_ID"]);' > register/index.php
+}
+
+# at_register BROWSER OPTION…: opens that site, with a forged id. at_staff_login posts its login form.
+staff_browser() { visit -L -b "$1.cookies" -c "$1.cookies" -H 'X-Forwarded-User-Id: forged' "${@:2}"; }
+at_register() { staff_browser "$1" https://register.apps.internal/ "${@:2}"; }
+at_staff_login() { staff_browser "$1" "$(at_register "$1" -o /dev/null -w '%{url_effective}')" "${@:2}"; }
+
+# staff_logs_in BROWSER USER [PASSWORD_FILE]
+staff_logs_in() { at_staff_login "$1" --data-urlencode "user=$2" --data-urlencode "password=$(cat "${3:-slapd/password.txt}")"; }
+
+# staff_logs_in_with_oidc BROWSER USER
+staff_logs_in_with_oidc() {
+    local login && login=$(at_staff_login "$1" -d provider=sso --no-location -o /dev/null -w '%{redirect_url}') &&
+        staff_browser "$1" "$(directory_server glewlwyd authorize "$2" "$login")"
+}
+
+# school_directory WORDS…: a second OpenLDAP, whose people are namesakes of the first one's.
+school_directory() { "$HERE/../../../tools/acceptance/directory/slapd.sh" school "$@"; }

@@ -319,7 +319,7 @@ fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_serve
 fn people_of_a_directory_log_in_until_they_leave() {
     // Size of Samba's databases in the test cases marked `slow`.
     const DATA_MIB: u64 = 40;
-    table::play_with_data(&Options { count: 1, libvirt: false }, &["directories"], DATA_MIB);
+    table::play_with_data(&Options { count: 1, libvirt: true }, &["directories"], DATA_MIB);
 }
 
 #[test]

@@ -45,12 +45,17 @@ pub fn routing(state: &State, me: NodeId) -> Routing {
     builder.shares();
     state.each::<IscsiExport>().for_each(|(_, export)| builder.iscsi_export(export));
     builder.certificates();
+    if builder.routing.login_host.is_some() {
+        builder.routing.disabled_accounts = state.disabled_accounts().map(str::to_owned).collect();
+    }
     builder.routing
 }
 
 /// Whether two states yield the same configuration. Compares pointers, so false negatives are possible.
 pub fn is_same(a: &State, b: &State) -> bool {
-    a.has_machines_of(b) && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
+    a.has_machines_of(b)
+        && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
+        && a.tenancy.users.ptr_eq(&b.tenancy.users)
 }
 
 /// The names for which the router has certificates from the city's CA.

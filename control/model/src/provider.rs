@@ -103,6 +103,19 @@ pub enum ChangeLogins {
         user: UserId,
         version: u64,
     },
+    /// Gives an account its name for staff-only sites, unless it has one.
+    NameStaff(StaffNaming),
+}
+
+/// A person's first login to a staff-only site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaffNaming {
+    pub staff_name: String,
+    pub account: ExternalAccount,
+    /// The account's user. If there is none, it is created without roles, with `name` and `person`.
+    pub user: UserId,
+    pub name: Name,
+    pub person: Person,
 }
 
 impl ChangeLogins {
@@ -110,6 +123,7 @@ impl ChangeLogins {
         match self {
             Self::SetProvider { .. } | Self::RemoveProvider { .. } => Subject::City,
             Self::Sync { user, .. } | Self::Leave { user, .. } => Subject::User(*user),
+            Self::NameStaff(naming) => Subject::User(naming.user),
         }
     }
 }

@@ -36,6 +36,9 @@ pub struct Routing {
     pub login_host: Option<String>,
     #[serde(default)]
     pub trusted_proxies: Vec<IpRange>,
+    /// The [accounts](crate::staff::Person::account) of disabled users, whose staff sessions are refused.
+    #[serde(default)]
+    pub disabled_accounts: BTreeSet<String>,
 }
 
 /// A staff-only site. Its routes name no pool, so that they fail closed: a router of release 0.3 ignores this
@@ -143,9 +146,14 @@ pub const SESSION_COOKIE: &str = "__Host-scp-session";
 /// Prefix of the names of the session cookie and of the cookies of staff logins.
 pub const COOKIE_PREFIX: &str = "__Host-scp-";
 
-/// The request headers that give a staff-only site its user's login name, full name, mail address and groups.
-pub const USER_HEADERS: [&str; 4] =
-    ["x-forwarded-user", "x-forwarded-name", "x-forwarded-email", "x-forwarded-groups"];
+/// The request headers that give a staff-only site its user's name, permanent id, full name, mail address and groups.
+pub const USER_HEADERS: [&str; 5] = [
+    "x-forwarded-user",
+    "x-forwarded-user-id",
+    "x-forwarded-name",
+    "x-forwarded-email",
+    "x-forwarded-groups",
+];
 
 /// Request headers that applications trust as a proxy's information about the client or the URL.
 pub const PROXY_HEADERS: [&str; 20] = [

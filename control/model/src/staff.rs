@@ -34,18 +34,39 @@ impl AccessRule {
     }
 }
 
-/// A person from an identity provider (LDAP or OpenID Connect), who need not be a user of the city.
+/// A person from an identity provider (LDAP or OpenID Connect), who needs no role in the city.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
-    /// Identifies the provider and the account, also after the account is renamed.
+    /// `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token.
     pub subject: String,
-    /// The login name, as the directory spells it.
+    /// The name that sites get: the login name as the directory spells it, with a number for a namesake.
     pub user: String,
     /// The person's full name; empty if unknown, like `email`.
     pub full_name: String,
     pub email: String,
     /// Those of the person's groups that sites' access rules name, spelled as in those rules.
     pub groups: BTreeSet<String>,
+}
+
+impl Person {
+    fn subject_part(&self, index: usize) -> &str {
+        self.subject.splitn(3, ' ').nth(index).unwrap_or_default()
+    }
+
+    /// The name of the person's provider.
+    pub fn directory(&self) -> &str {
+        self.subject_part(0)
+    }
+
+    /// The encrypted refresh token; empty if there is none.
+    pub fn refresh_token(&self) -> &str {
+        self.subject_part(1)
+    }
+
+    /// The account's subject, which is unique among all providers and survives a renaming.
+    pub fn account(&self) -> &str {
+        self.subject_part(2)
+    }
 }
 
 /// A person's login.

@@ -205,11 +205,19 @@ pub struct User {
     /// `None` for a local user. External users have no password in the city.
     #[serde(default, with = "Since::<4>")]
     pub external: Option<ExternalAccount>,
+    /// The name that staff-only sites get for this user. It is unique in the city, and never changes.
+    #[serde(default, with = "Since::<5>")]
+    pub staff_name: Option<String>,
 }
 
 impl User {
     pub fn has_role(&self) -> bool {
         !self.city_roles.is_empty() || !self.grants.is_empty()
+    }
+
+    /// The user's account at a provider, if an administrator has disabled the user.
+    pub fn disabled_account(&self) -> Option<&ExternalAccount> {
+        self.external.as_ref().filter(|account| !self.enabled && !account.has_left)
     }
 }
 

@@ -34,6 +34,24 @@ impl State {
         users.find(|(_, it)| it.subject == account.subject).map(|(user, _)| user)
     }
 
+    /// The users of an account. It has several if its directory was added under several names.
+    pub fn users_of_subject<'a>(&'a self, subject: &'a str) -> impl Iterator<Item = &'a User> {
+        let is_linked =
+            move |user: &&User| user.external.as_ref().is_some_and(|account| account.subject == subject);
+        self.tenancy.users.values().filter(is_linked)
+    }
+
+    /// The name that staff-only sites get for an account.
+    pub fn staff_name_of<'a>(&'a self, subject: &'a str) -> Option<&'a str> {
+        self.users_of_subject(subject).find_map(|user| user.staff_name.as_deref())
+    }
+
+    /// The subjects of the accounts whose users an administrator has disabled.
+    pub fn disabled_accounts(&self) -> impl Iterator<Item = &str> {
+        let accounts = self.tenancy.users.values().filter_map(User::disabled_account);
+        accounts.map(|account| account.subject.as_str())
+    }
+
     pub fn local_user_with_email(&self, email: &str) -> Option<&User> {
         if email.is_empty() {
             return None;

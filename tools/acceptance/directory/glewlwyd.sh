@@ -1,5 +1,5 @@
 #!/bin/bash
-# An OpenID provider. Issuer: https://ADDRESS:4593/api/oidc. Client: cloud. `start` also takes the redirect URI. See common.sh.
+# An OpenID provider. Issuer: https://ADDRESS:4593/api/oidc. Client: cloud. `start` also takes the redirect URIs. See common.sh.
 . "$(dirname "$0")/common.sh"
 
 # call USER METHOD PATH JSON
@@ -60,7 +60,7 @@ start() {
     serve "$1" 4593 glewlwyd --config-file glewlwyd.conf
     call admin POST auth/ '{"username":"admin","password":"password"}'
     call admin POST mod/plugin/ "$(plugin)"
-    call admin POST client/ "{\"client_id\":\"cloud\",\"confidential\":true,\"password\":\"$SERVICE\",\"redirect_uri\":[\"$2\"],
+    call admin POST client/ "{\"client_id\":\"cloud\",\"confidential\":true,\"password\":\"$SERVICE\",\"redirect_uri\":$(jq -cn '$ARGS.positional' --args "${@:2}"),
         \"authorization_type\":[\"code\",\"refresh_token\"],\"token_endpoint_auth_method\":[\"client_secret_basic\"],\"scope\":[],\"enabled\":true}"
     person joao 'João Simões' joão.simões@town.example '"it","clerks"'
     person maria 'Maria Costa' maria@town.example '"clerks"'

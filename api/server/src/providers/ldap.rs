@@ -77,6 +77,10 @@ impl Entry {
         super::folded(&self.text(&["sAMAccountName", "cn"]))
     }
 
+    pub(crate) fn login(&self) -> String {
+        super::printable(&self.text(&["sAMAccountName", "uid", "mail"]))
+    }
+
     pub(crate) fn dn(&self) -> &str {
         &self.0.dn
     }
@@ -241,6 +245,10 @@ impl Connection {
         if self.is_active_directory { "objectGUID" } else { "entryUUID" }
     }
 
+    pub(crate) fn subject(&self, entry: &Entry) -> String {
+        HEXLOWER.encode(&entry.values(self.subject_attribute()).concat())
+    }
+
     pub(crate) async fn find_subject(&mut self, subject: &str) -> Result<Option<Entry>, String> {
         let Ok(bytes) = HEXLOWER.decode(subject.as_bytes()) else { return Ok(None) };
         let condition = format!("({}={})", self.subject_attribute(), escaped(&bytes));
@@ -269,8 +277,8 @@ impl Connection {
             false => self.nested_groups(entry).await?,
         };
         Ok(Some(Account {
-            subject: HEXLOWER.encode(&entry.values(self.subject_attribute()).concat()),
-            login: super::printable(&entry.text(&["sAMAccountName", "uid", "mail"])),
+            subject: self.subject(entry),
+            login: entry.login(),
             person: super::person(&entry.text(&["displayName", "cn"]), &entry.text(&["mail"])),
             groups: groups.iter().map(Entry::group_name).collect(),
         }))

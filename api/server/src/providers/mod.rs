@@ -170,6 +170,15 @@ async fn locate(
     Ok(entry.map(|entry| (provider, connection, entry)))
 }
 
+/// The check of a password of a person whom a directory knows.
+pub(crate) struct Checked {
+    pub provider: Opened,
+    pub subject: String,
+    pub login: String,
+    /// The account, if the password is right.
+    pub account: Result<Account, Problem>,
+}
+
 /// Checks a password by LDAP. Returns `None` if no directory knows the person.
 pub(crate) async fn check_password(
     server: &Server,
@@ -177,17 +186,18 @@ pub(crate) async fn check_password(
     who: Claimant<'_>,
     password: &str,
     address: IpAddr,
-) -> Result<Option<(Opened, Account)>, Problem> {
+) -> Result<Option<Checked>, Problem> {
     let work = async {
         let mut outcome = Ok(None);
         for name in ldap_names(state) {
             match locate(server, state, &name, who).await {
                 Ok(Some((provider, connection, entry))) => {
+                    let (subject, login) = (connection.subject(&entry), entry.login());
                     let account = bind(server, &provider, connection, &entry, password).await;
                     if account.is_err() {
                         tracing::info!(directory = %name, account = entry.dn(), %address, "a login has failed");
                     }
-                    return account.map(|account| Some((provider, account)));
+                    return Ok(Some(Checked { provider, subject, login, account }));
                 }
                 Ok(None) => {}
                 Err(problem) => outcome = Err(problem),

@@ -91,6 +91,15 @@ fn claims_of(tokens: &Value) -> Option<Value> {
     serde_json::from_slice(&BASE64URL_NOPAD.decode(payload.as_bytes()).ok()?).ok()
 }
 
+/// The account's name. An address that the provider has not verified may be anybody's.
+fn login_of(claims: &Value) -> String {
+    let names: &[&str] = match claims["email_verified"] == false {
+        true => &["preferred_username", "upn", "sub"],
+        false => &["preferred_username", "upn", "email", "sub"],
+    };
+    super::printable(text(claims, names))
+}
+
 fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
     let values = match claim {
         "" => vec![&claims["groups"], &claims["roles"]],
@@ -234,7 +243,7 @@ impl Issuer {
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
         let account = Account {
             subject: format!("{issuer}#{}", text(&claims, id)),
-            login: super::printable(text(&claims, &["preferred_username", "upn", "email", "sub"])),
+            login: login_of(&claims),
             person: super::person(text(&claims, &["name"]), text(&claims, &["email"])),
             groups,
         };
@@ -271,6 +280,13 @@ mod tests {
         assert_eq!(code_of(&query("town~1"), "town~1"), Ok("a b".to_owned()));
         assert!(code_of(&query("town~1"), "other~1").is_err());
         assert!(code_of(&query(""), "").is_err() && code_of("code=a", "town~1").is_err());
+    }
+
+    #[test]
+    fn an_unverified_address_is_no_name() {
+        let claims =
+            |is_verified| serde_json::json!({ "sub": "7", "email": "a@b", "email_verified": is_verified });
+        assert_eq!([true, false].map(|is_verified| login_of(&claims(is_verified))), ["a@b", "7"]);
     }
 
     #[test]

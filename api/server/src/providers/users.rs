@@ -34,7 +34,11 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
     Name::new(name).expect("it has only the characters of a name")
 }
 
-async fn commit(cluster: &dyn Cluster, actor: Actor, change: ChangeLogins) -> Result<Arc<State>, Problem> {
+pub(crate) async fn commit(
+    cluster: &dyn Cluster,
+    actor: Actor,
+    change: ChangeLogins,
+) -> Result<Arc<State>, Problem> {
     let command = Command::ChangeLogins(Box::new(change));
     let proposal = Proposal { request: RequestId(Uuid::now_v7()), actor, time: cluster.now(), command };
     let applied = async {
@@ -102,11 +106,11 @@ pub(crate) async fn admit(
         .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
     }
     let user = current.tenancy.users.get(&id).filter(|user| user.enabled).cloned();
-    let user = user.ok_or_else(|| {
-        Problem::new(Code::Forbidden, format!("{} is disabled in this city", account.login))
-            .remedy("Ask an administrator.")
-    })?;
-    Ok((current, user))
+    Ok((current, user.ok_or_else(|| disabled(&account.login))?))
+}
+
+pub(crate) fn disabled(login: &str) -> Problem {
+    Problem::new(Code::Forbidden, format!("{login} is disabled in this city")).remedy("Ask an administrator.")
 }
 
 /// Fails if new LDAP settings would exclude all users, or any user who has an API token. The next periodic
@@ -159,8 +163,9 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
     let mut connection = Connection::open(&provider).await?;
     let mut outcome = Ok(());
     for (user, link) in state.users_of_provider(&provider.name) {
-        // Skip disabled users. One who returns to the directory is enabled again at their next login.
-        if !user.enabled {
+        // Skip the users who have no role to lose: disabled ones, and those without groups, such as the many who use only
+        // staff-only sites. Their next login updates them.
+        if !user.enabled || link.groups.is_empty() {
             continue;
         }
         let change = match connection.recheck(&link.subject, cluster.now()).await {

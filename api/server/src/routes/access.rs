@@ -112,8 +112,9 @@ async fn through_directory(
     address: IpAddr,
 ) -> Result<Option<(Arc<scp_state::State>, User)>, Problem> {
     let checked = Box::pin(providers::check_password(server, state, who, password, address)).await?;
-    let Some((provider, account)) = checked else { return Ok(None) };
-    providers::users::admit(server, state, &provider, &account, address).await.map(Some)
+    let Some(checked) = checked else { return Ok(None) };
+    let account = checked.account?;
+    providers::users::admit(server, state, &checked.provider, &account, address).await.map(Some)
 }
 
 /// Checks the password of a local user or of a directory's user.

@@ -1,7 +1,7 @@
-//! Logins to staff-only sites through the city's [providers](crate::providers). They need no user and no quorum.
+//! Logins to staff-only sites through the city's [providers](crate::providers).
 //!
-//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token. Signed
-//! logins appear in URLs, so the token is encrypted, with a key derived from the client secret.
+//! The subject of a person from an OpenID provider contains a refresh token. Signed logins appear in URLs, so the token is
+//! encrypted, with a key derived from the client secret.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -10,16 +10,21 @@ use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hmac,
 };
-use scp_model::staff::{Login, Methods, Person, Redirect, Refusal};
+use scp_model::{
+    Kind,
+    staff::{Login, Methods, Person, Redirect, Refusal},
+};
 use scp_state::State;
 
 use crate::{
     Code, Server,
+    attempts::{StaffMember, typed_name},
     providers::{
-        self, Account, Claimant, Opened,
+        self, Account, Checked, Claimant, Opened,
         ldap::Connection,
         oidc::{self, Issuer},
     },
+    throttle::login_failed,
     v1::Problem,
 };
 
@@ -58,23 +63,27 @@ fn decrypt(client_secret: &str, text: &str) -> Option<String> {
     String::from_utf8(token.to_vec()).ok()
 }
 
-fn refusal(problem: Problem) -> Refusal {
+pub(super) fn refusal(problem: Problem) -> Refusal {
     match problem.code.as_str() {
         code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
         code if code == Code::TooManyLogins.text() => Refusal::Throttled,
         _ if problem.detail == providers::PASSWORD_MUST_CHANGE => Refusal::PasswordMustChange,
+        code if code == Code::Forbidden.text() => Refusal::Denied,
         _ => Refusal::Unavailable,
     }
 }
 
-fn among(named: &BTreeSet<String>, own: &BTreeSet<String>) -> BTreeSet<String> {
-    named.iter().filter(|it| own.contains(&providers::folded(it))).cloned().collect()
+/// Those of a person's groups that staff-only sites name, spelled as in their rules.
+fn named_by_sites(state: &State, own: &BTreeSet<String>) -> BTreeSet<String> {
+    let owners = state.resources_of(Kind::App).chain(state.resources_of(Kind::LoadBalancer));
+    let named = owners.filter_map(|owner| owner.spec.site()).flat_map(|site| &site.access.groups);
+    named.filter(|group| own.contains(&providers::folded(group))).cloned().collect()
 }
 
-fn person_of(provider: &Opened, account: Account, refresh_token: &str, groups: &BTreeSet<String>) -> Person {
+fn person_of(state: &State, provider: &Opened, account: Account, refresh_token: &str) -> Person {
     Person {
         subject: format!("{} {refresh_token} {}", provider.name, account.subject),
-        groups: among(groups, &account.groups),
+        groups: named_by_sites(state, &account.groups),
         user: account.login,
         full_name: account.person.full_name,
         email: account.person.email,
@@ -85,9 +94,9 @@ async fn exchange<T>(
     server: &Server,
     provider: &Opened,
     work: impl Future<Output = Result<T, String>>,
-) -> Result<T, Refusal> {
+) -> Result<T, Problem> {
     let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
-    providers::limited(server, logged).await.map_err(refusal)
+    providers::limited(server, logged).await
 }
 
 /// Asks the directory whether a logged-in person is still allowed. This bypasses the limit on concurrent logins, which a removed
@@ -107,19 +116,22 @@ pub(super) fn methods(state: &State) -> Methods {
     }
 }
 
+/// Checks a password, and fills in `member` with what becomes known about the person.
 pub(super) async fn password(
     server: &Server,
     state: &State,
     user: &str,
     password: &str,
     client: IpAddr,
-    groups: &BTreeSet<String>,
-) -> Result<Login, Refusal> {
-    let checked = providers::check_password(server, state, Claimant::Typed(user), password, client).await;
-    let (provider, account) = checked.map_err(refusal)?.ok_or(Refusal::Denied)?;
-    tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
+    member: &mut StaffMember,
+) -> Result<Login, Problem> {
+    member.login = typed_name(user);
+    let checked = providers::check_password(server, state, Claimant::Typed(user), password, client).await?;
+    let Checked { provider, subject, login, account } = checked.ok_or_else(login_failed)?;
+    *member = StaffMember { directory: Some(provider.name.clone()), subject, login };
+
     let expires_at = server.shared.cluster.now().plus_ms(LIFETIME_MS);
-    Ok(Login { person: person_of(&provider, account, "", groups), expires_at })
+    Ok(Login { person: person_of(state, &provider, account?, ""), expires_at })
 }
 
 pub(super) async fn start_oidc(
@@ -137,7 +149,7 @@ pub(super) async fn start_oidc(
             &["groups", "offline_access"],
         )
     };
-    let url = exchange(server, &provider, work).await?;
+    let url = exchange(server, &provider, work).await.map_err(refusal)?;
     Ok(Redirect { url, pending })
 }
 
@@ -150,17 +162,20 @@ async fn is_reusable(issuer: &Issuer, token: &str) -> bool {
     is_usable
 }
 
+/// Finishes an OpenID login, and fills in `member` with what becomes known about the person.
 pub(super) async fn finish_oidc(
     server: &Server,
     state: &State,
     redirect_uri: &str,
     query: &str,
     pending: &str,
-    client: IpAddr,
-    groups: &BTreeSet<String>,
-) -> Result<Login, Refusal> {
-    let code = oidc::code_of(query, pending).map_err(|_| Refusal::Denied)?;
-    let provider = Opened::named(server, state, oidc::provider_of(pending)).map_err(refusal)?;
+    member: &mut StaffMember,
+) -> Result<Login, Problem> {
+    member.login = "(unknown)".to_owned();
+    let code = oidc::code_of(query, pending).map_err(|why| Problem::new(Code::LoginFailed, why))?;
+    let provider = Opened::named(server, state, oidc::provider_of(pending))?;
+    member.directory = Some(provider.name.clone());
+
     let work = async {
         let issuer = Issuer::discover(server, &provider).await?;
         let (account, token) = issuer.redeem(redirect_uri, &code, pending).await?;
@@ -168,28 +183,24 @@ pub(super) async fn finish_oidc(
         Ok::<_, String>((account, token))
     };
     let (account, token) = exchange(server, &provider, work).await?;
-    tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
+    member.subject.clone_from(&account.subject);
+    member.login.clone_from(&account.login);
+
     let secret = &provider.settings.secret.0;
     let token = token.filter(|_| !secret.is_empty()).and_then(|it| encrypt(secret, &it));
     let (token, lifetime_ms) = token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |it| (it, LIFETIME_MS));
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
-    Ok(Login { person: person_of(&provider, account, token, groups), expires_at })
+    Ok(Login { person: person_of(state, &provider, account, token), expires_at })
 }
 
-pub(super) async fn recheck(
-    server: &Server,
-    state: &State,
-    person: &Person,
-    groups: &BTreeSet<String>,
-) -> Result<Person, Refusal> {
-    let (name, rest) = person.subject.split_once(' ').ok_or(Refusal::Denied)?;
-    let (token, subject) = rest.split_once(' ').ok_or(Refusal::Denied)?;
-    let provider = Opened::named(server, state, name).map_err(refusal)?;
+pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> Result<Person, Refusal> {
+    let (token, subject) = (person.refresh_token(), person.account());
+    let provider = Opened::named(server, state, person.directory()).map_err(refusal)?;
     let Some(issuer) = provider.settings.issuer() else {
         let now = server.shared.cluster.now();
         let work = async { Connection::open(&provider).await?.recheck(subject, now).await };
         let account = rechecked(&provider, work).await?;
-        return Ok(person_of(&provider, account, "", groups));
+        return Ok(person_of(state, &provider, account, ""));
     };
     if !subject.starts_with(issuer.trim_end_matches('/')) {
         return Err(Refusal::Denied);
@@ -200,7 +211,7 @@ pub(super) async fn recheck(
     let token = decrypt(&provider.settings.secret.0, token).ok_or(Refusal::Denied)?;
     let work = async { Issuer::discover(server, &provider).await?.refresh(&token).await };
     let own = rechecked(&provider, work).await?;
-    Ok(Person { groups: among(groups, &own), ..person.clone() })
+    Ok(Person { groups: named_by_sites(state, &own), ..person.clone() })
 }
 
 #[cfg(test)]

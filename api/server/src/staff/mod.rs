@@ -1,22 +1,29 @@
-//! Answers the router's [login requests](scp_model::staff) for staff-only sites. None of them needs a quorum.
+//! Answers the router's [login requests](scp_model::staff) for staff-only sites. Only a person's first login needs a quorum.
 
 mod directory;
+mod names;
 mod pass;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
+    net::IpAddr,
     sync::{Mutex, PoisonError},
 };
 
 use scp_cluster::Consistency;
 use scp_model::{
-    Kind, Timestamp,
+    Timestamp,
     staff::{Login, Person, Refusal, Reply, Request},
 };
 use scp_state::State;
 
 use self::pass::Claims;
-use crate::Server;
+use crate::{
+    Server,
+    attempts::{self, StaffMember},
+    providers::users::disabled,
+    v1::Problem,
+};
 
 /// After this idle time, the directory must confirm a session again, because its user may have left.
 const IDLE_MS_MAX: u64 = 5 * 60_000;
@@ -49,10 +56,8 @@ pub struct StaffLogins {
     confirmed: Mutex<Confirmed>,
 }
 
-/// The directory groups that staff-only sites refer to.
-fn groups(state: &State) -> BTreeSet<String> {
-    let owners = state.resources_of(Kind::App).chain(state.resources_of(Kind::LoadBalancer));
-    owners.filter_map(|it| it.spec.site()).flat_map(|site| site.access.groups.iter().cloned()).collect()
+fn is_disabled(state: &State, person: &Person) -> bool {
+    state.disabled_accounts().any(|subject| subject == person.account())
 }
 
 impl StaffLogins {
@@ -67,7 +72,8 @@ impl StaffLogins {
     async fn execute(&self, request: Request) -> Result<Reply, Refusal> {
         let (server, cluster) = (&self.server, &*self.server.shared.cluster);
         let state = cluster.read(Consistency::Stale).await.map_err(|_| Refusal::Unavailable)?.state;
-        let login = match request {
+        let mut member = StaffMember::default();
+        let (login, client) = match request {
             Request::Methods => return Ok(Reply::Methods(directory::methods(&state))),
             Request::StartOidc { provider, redirect_uri } => {
                 return directory::start_oidc(server, &state, &provider, &redirect_uri)
@@ -87,30 +93,57 @@ impl StaffLogins {
                 return self.recheck(&state, login.ok_or(Refusal::Denied)?).await.map(Reply::Login);
             }
             Request::Password { user, password, client } => {
-                directory::password(server, &state, &user, &password, client, &groups(&state)).await?
+                (directory::password(server, &state, &user, &password, client, &mut member).await, client)
             }
-            Request::FinishOidc { redirect_uri, query, pending, client } => {
-                directory::finish_oidc(
-                    server,
-                    &state,
-                    &redirect_uri,
-                    &query,
-                    &pending,
-                    client,
-                    &groups(&state),
-                )
-                .await?
-            }
+            Request::FinishOidc { redirect_uri, query, pending, client } => (
+                directory::finish_oidc(server, &state, &redirect_uri, &query, &pending, &mut member).await,
+                client,
+            ),
         };
-        Ok(Reply::Login(login))
+
+        let login = async { self.admit(&state, login?, client).await }.await;
+        let failure = match &login {
+            Ok(login) if login.person.groups.is_empty() => {
+                Some("the person is in no group of a staff-only site")
+            }
+            Ok(_) => None,
+            Err(problem) => Some(problem.detail.as_str()),
+        };
+        attempts::staff_login(server, member, client, failure).await;
+        login.map(Reply::Login).map_err(directory::refusal)
+    }
+
+    /// Applies the city's own records to a login that a directory has accepted.
+    async fn admit(&self, state: &State, mut login: Login, client: IpAddr) -> Result<Login, Problem> {
+        if is_disabled(state, &login.person) {
+            return Err(disabled(&login.person.user));
+        }
+        login.person.user = names::assign(&self.server, state, &login.person, Some(client)).await?;
+        Ok(login)
     }
 
     async fn recheck(&self, state: &State, login: Login) -> Result<Login, Refusal> {
         let Login { person, expires_at } = login;
-        let answer = directory::recheck(&self.server, state, &person, &groups(state)).await;
+        if is_disabled(state, &person) {
+            return Err(Refusal::Denied);
+        }
+
+        let answer = directory::recheck(&self.server, state, &person).await;
         let now = self.server.shared.cluster.now();
-        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(Login { person: confirmed.resolve(person.subject, answer, now)?, expires_at })
+        let confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner).resolve(
+            person.subject,
+            answer,
+            now,
+        )?;
+
+        // A session from below level 5 registers the name that it has. It needs no quorum for as long as that name is free.
+        let mut person = Person { user: person.user, ..confirmed };
+        match names::assign(&self.server, state, &person, None).await {
+            Ok(name) => person.user = name,
+            Err(_) if names::free_name(state, &person) == person.user => {}
+            Err(_) => return Err(Refusal::Unavailable),
+        }
+        Ok(Login { person, expires_at })
     }
 }
 

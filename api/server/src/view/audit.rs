@@ -48,7 +48,7 @@ fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (A
     match (&entry.proposal.command, &entry.note.result) {
         (Command::RecordAttempt(it), _) if it.failure.is_some() => match it.attempt {
             Attempt::Access { is_refused: false, .. } => (AuditOutcome::Failed, it.failure.clone()),
-            Attempt::Access { .. } | Attempt::Login | Attempt::Request(_) => {
+            Attempt::Access { .. } | Attempt::Login | Attempt::StaffLogin { .. } | Attempt::Request(_) => {
                 (AuditOutcome::Refused, it.failure.clone())
             }
         },
@@ -108,6 +108,8 @@ fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
 fn attempted(record: &RecordAttempt) -> String {
     let what = match &record.attempt {
         Attempt::Login => "log in".to_owned(),
+        Attempt::StaffLogin { directory: None } => "log in to staff-only sites".to_owned(),
+        Attempt::StaffLogin { directory: Some(name) } => format!("log in to staff-only sites through {name}"),
         Attempt::Request(request) => request.clone(),
         Attempt::Access { index, .. } => format!("end the access of entry {index}"),
     };

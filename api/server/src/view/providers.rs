@@ -9,6 +9,7 @@ pub(super) fn verb(change: &ChangeLogins) -> &'static str {
         ChangeLogins::RemoveProvider { .. } => "remove a directory of",
         ChangeLogins::Sync { .. } => "synchronise",
         ChangeLogins::Leave { .. } => "disable the leaver",
+        ChangeLogins::NameStaff(_) => "give a name for staff-only sites to",
     }
 }
 
@@ -20,6 +21,9 @@ pub(super) fn changes(state: &State, change: &ChangeLogins) -> Vec<String> {
             &account.provider,
             vec![format!("login={}", account.login), format!("groups={:?}", account.groups)],
         ),
+        ChangeLogins::NameStaff(naming) => {
+            (&naming.account.provider, vec![format!("name={}", naming.staff_name)])
+        }
         ChangeLogins::Leave { .. } => return Vec::new(),
     };
     lines.insert(0, format!("directory={name}"));

@@ -86,6 +86,10 @@ pub enum Attempt {
         index: u64,
         is_refused: bool,
     },
+    /// A login to staff-only sites, with the directory that knows the person.
+    StaffLogin {
+        directory: Option<Name>,
+    },
 }
 
 /// A position in a city's audit log, with the value of the log's hash chain there.

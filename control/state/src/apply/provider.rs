@@ -4,12 +4,13 @@
 //! - A change of the mapping applies to all of the provider's users in the same commit.
 //! - A user who leaves, or loses the last role, loses all sessions and API tokens.
 //! - A provider never enables a user whom an administrator has disabled.
+//! - No two users have the same name for staff-only sites, and a user's never changes.
 
 use std::sync::Arc;
 
 use scp_model::{
     EventKind, Name, Rejection, Subject, UserId, message,
-    provider::{ChangeLogins, ExternalAccount, Person, Provider},
+    provider::{ChangeLogins, ExternalAccount, Person, Provider, StaffNaming},
     tenancy::User,
 };
 
@@ -45,6 +46,7 @@ impl Effect for ChangeLogins {
                 leave(change, user);
                 Ok(())
             }
+            Self::NameStaff(naming) => name_staff(change, naming),
         }
     }
 }
@@ -108,6 +110,29 @@ fn sync(
         }
         Some(_) | None => Err(message::provider_changed(&account.provider).stale()),
     }
+}
+
+fn name_staff(change: &mut Change<'_>, naming: &StaffNaming) -> Verdict {
+    let StaffNaming { staff_name, account, user: id, name, person } = naming;
+    // Several servers can check a person's sessions at the same time.
+    if change.state.staff_name_of(&account.subject).is_some() {
+        return Ok(());
+    }
+
+    coded_bytes_within("name", staff_name.len(), RECORD_BYTES_MAX)?;
+    let mut taken = change.state.tenancy.users.values().filter_map(|user| user.staff_name.as_ref());
+    if taken.any(|other| other.eq_ignore_ascii_case(staff_name)) {
+        return Err(message::provider_changed(&account.provider).stale());
+    }
+
+    let known = change.state.user_of_account(account).map(|user| user.id);
+    match known {
+        Some(known) => change.event(Subject::User(known), None, EventKind::UserChanged),
+        None => sync(change, *id, name, account, person)?,
+    }
+    let user = change.state.tenancy.users.get_mut(&known.unwrap_or(*id)).expect("it was found or created");
+    user.staff_name = Some(staff_name.clone());
+    Ok(())
 }
 
 fn leave(change: &mut Change<'_>, mut user: User) {

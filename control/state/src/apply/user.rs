@@ -60,6 +60,7 @@ impl Change<'_> {
             second_factor: Default::default(),
             person: Person::default(),
             external: None,
+            staff_name: None,
         }
     }
 

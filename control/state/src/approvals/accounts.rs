@@ -61,7 +61,9 @@ impl State {
                 message::set_provider(name, self.provider_settings(provider).join(", "))
             }
             ChangeLogins::RemoveProvider { name } => message::remove_provider(name),
-            ChangeLogins::Sync { .. } | ChangeLogins::Leave { .. } => return Vec::new(),
+            ChangeLogins::Sync { .. } | ChangeLogins::Leave { .. } | ChangeLogins::NameStaff(_) => {
+                return Vec::new();
+            }
         };
         let rules = self.tenancy.approvers.keys();
         rules

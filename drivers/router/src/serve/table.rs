@@ -1,7 +1,7 @@
 //! One configuration, indexed for lookups. Backends, tunnels and counters carry over from the previous one.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -45,6 +45,7 @@ pub(super) struct Table {
     /// The rules of staff-only sites, by owner.
     pub restricted: BTreeMap<ResourceId, Arc<AccessRule>>,
     pub login_host: Option<String>,
+    pub disabled_accounts: BTreeSet<String>,
     pub trusted_proxies: Vec<IpRange>,
 }
 
@@ -71,6 +72,7 @@ impl Table {
             table.add_pool(name, pool, old, settings);
         }
         (table.login_host, table.trusted_proxies) = (routing.login_host, routing.trusted_proxies);
+        table.disabled_accounts = routing.disabled_accounts;
         let mut restricted_pools = BTreeMap::new();
         for routing::RestrictedSite { owner, pool, access } in routing.restricted {
             table.restricted.insert(owner, Arc::new(access));

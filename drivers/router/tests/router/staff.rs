@@ -31,7 +31,7 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
     let has_left = Arc::<AtomicBool>::default();
     let flag = has_left.clone();
     let groups = ["clerks".to_owned(), "choir".to_owned()].into();
-    let person = Person { user: "joao".into(), groups, ..Person::default() };
+    let person = Person { subject: "town  account".into(), user: "joao".into(), groups, ..Person::default() };
     let login = Login { person, expires_at: Timestamp(u64::MAX) };
     tokio::spawn(async move {
         let mut audiences = BTreeMap::<String, String>::new();
@@ -93,7 +93,10 @@ impl Browser {
         for ((_, name), value) in self.cookies.iter().filter(|(key, _)| key.0 == host) {
             request = request.header("cookie", format!("{name}={value}"));
         }
-        request.header("x-forwarded-user", "forged").header("remote_user", "forged")
+        request
+            .header("x-forwarded-user", "forged")
+            .header("remote_user", "forged")
+            .header("x-forwarded-user_id", "forged")
     }
 
     /// Posts the form unless it is empty, and follows redirects.
@@ -144,7 +147,8 @@ async fn one_login_opens_the_sites_of_a_persons_groups_until_the_person_leaves()
     }
     assert_eq!((browser.submit("user=joao&password=wrong").await.status, origin.seen("GET /a")), (403, 0));
     let page = browser.submit(PASSWORD).await;
-    for line in ["GET /a?b=%26", "x-forwarded-user: joao", "x-forwarded-groups: clerks"] {
+    let id = "x-forwarded-user-id: 9af211329b2fc82e5efe906062c73008";
+    for line in ["GET /a?b=%26", "x-forwarded-user: joao", id, "x-forwarded-groups: clerks"] {
         assert!(page.text.lines().any(|it| it == line), "{page:?}");
     }
     assert!(!page.text.contains("cookie") && !page.text.contains("forged"), "{page:?}");

@@ -6,7 +6,7 @@ use scp_model::{
     Command, ProjectId, UserId,
     command::*,
     directory::Blob,
-    provider::{ExternalAccount, MappedRole, Person, Provider},
+    provider::{ExternalAccount, MappedRole, Person, Provider, StaffNaming},
     tenancy::{CityRole, ProjectRole},
 };
 
@@ -48,7 +48,7 @@ fn person(email: &str) -> Person {
 }
 
 /// Parses the login provider commands: `provider set roles=admin`, which gives those roles to the user group
-/// named `it`, `provider sync USER`, `provider leave USER` and `provider remove`.
+/// named `it`, `provider sync USER`, `provider staff USER name=NAME`, `provider leave USER` and `provider remove`.
 fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
     let town = name("town");
     let version = world.state.provider(&town).map_or(0, |it| it.version);
@@ -71,6 +71,23 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
                 person: person("a@b"),
                 version,
             }
+        }
+        "staff" => {
+            let login = line.subject(1).to_owned();
+            let groups = BTreeSet::new();
+            ChangeLogins::NameStaff(StaffNaming {
+                staff_name: line.setting("name").expect("name=NAME").to_owned(),
+                account: ExternalAccount {
+                    provider: town,
+                    subject: login.clone(),
+                    login,
+                    groups,
+                    has_left: false,
+                },
+                user: user(),
+                name: name(line.subject(1)),
+                person: person("a@b"),
+            })
         }
         "leave" => ChangeLogins::Leave { user: user(), version },
         _ => ChangeLogins::RemoveProvider { name: town },

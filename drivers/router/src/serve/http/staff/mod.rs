@@ -13,7 +13,7 @@ pub(in crate::serve) mod sessions;
 
 use std::{net::IpAddr, sync::Arc};
 
-use data_encoding::BASE64URL_NOPAD;
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use hyper::{
     HeaderMap, Method, Response,
     header::{self, HeaderValue},
@@ -43,6 +43,8 @@ const LOGOUT_PATH: &str = "/.scp/logout";
 const STATE_COOKIE: &str = "__Host-scp-state";
 /// Maximum cookie size. Browsers drop a cookie of more than 4 KiB.
 const COOKIE_BYTES_MAX: usize = 4_000;
+/// Size of a user's permanent id, which is the start of the SHA-256 of the account's subject. Applications store it.
+const USER_ID_BYTES: usize = 16;
 
 impl From<Refusal> for Failure {
     fn from(_: Refusal) -> Self {
@@ -91,6 +93,10 @@ impl Credentials {
             Err(Refusal::Denied) => return Err(Failure::LoginRequired),
             checked => checked?,
         };
+        // A cached session is rechecked only at intervals, but the configuration follows the state immediately.
+        if self.client.server.table().disabled_accounts.contains(login.person.account()) {
+            return Err(Failure::LoginRequired);
+        }
         Ok(Some(for_site(&login, access).ok_or(Failure::LoginRequired)?.person))
     }
 
@@ -263,7 +269,9 @@ pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), F
     headers::remove(headers, |name| name.contains("remote") && name.ends_with("user"));
     let groups = person.groups.iter().map(String::as_str).collect::<Vec<_>>().join("|");
     let full_name = person.full_name.replace(char::is_control, " ");
-    for (name, text) in USER_HEADERS.into_iter().zip([&person.user, &full_name, &person.email, &groups]) {
+    let id = HEXLOWER.encode(&Sha256::digest(person.account())[..USER_ID_BYTES]);
+    for (name, text) in USER_HEADERS.into_iter().zip([&person.user, &id, &full_name, &person.email, &groups])
+    {
         let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::LoginUnavailable)?;
         headers.insert(name, value);
     }

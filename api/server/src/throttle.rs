@@ -24,9 +24,6 @@ const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
 const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
-/// Lockout after failed LDAP binds. It is longer than the ten minutes after which Windows forgets failed
-/// logins by default.
-const BIND_WAIT: Duration = Duration::from_secs(11 * 60);
 /// Maximum number of keys remembered, which takes a few megabytes. When full, the key whose last failure is
 /// oldest is evicted.
 const KEYS_MAX: usize = 10_000;
@@ -96,12 +93,6 @@ fn key(user: &str, address: IpAddr) -> Key {
 }
 
 impl Throttle {
-    /// Creates the throttle for LDAP binds. They need their own limits, because a directory locks an account
-    /// after a few failures.
-    pub(crate) fn for_binds() -> Self {
-        Self { backoff: Backoff { first: BIND_WAIT, longest: BIND_WAIT }, ..Self::default() }
-    }
-
     pub(crate) fn for_codes() -> Self {
         Self { table: Mutex::default(), backoff: SecondFactor::DELAY, forget: CODE_FORGET }
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Name, ProjectId, Subject, UserId,
+    Name, ProjectId, Subject, Timestamp, UserId,
     directory::Blob,
     tenancy::{CityRole, ProjectRole},
 };
@@ -105,6 +105,30 @@ pub enum ChangeLogins {
     },
     /// Gives an account its name for staff-only sites, unless it has one.
     NameStaff(StaffNaming),
+    /// Counts a password that is about to be sent to a directory as a failure. Refused if the account has `limit` failures.
+    CountFailure {
+        subject: String,
+        limit: u32,
+        window_ms: u64,
+    },
+    /// The directory has accepted the account's password.
+    ForgetFailures {
+        subject: String,
+    },
+}
+
+/// The consecutive wrong passwords that were sent to a directory for one account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedLogins {
+    pub count: u32,
+    /// When the directory has forgotten them. Each failure postpones that.
+    pub forgotten_at: Timestamp,
+}
+
+impl FailedLogins {
+    pub fn with_another(self, now: Timestamp, window_ms: u64) -> Self {
+        Self { count: self.count.saturating_add(1), forgotten_at: Timestamp(now.0.saturating_add(window_ms)) }
+    }
 }
 
 /// A person's first login to a staff-only site.
@@ -121,7 +145,10 @@ pub struct StaffNaming {
 impl ChangeLogins {
     pub fn subject(&self) -> Subject {
         match self {
-            Self::SetProvider { .. } | Self::RemoveProvider { .. } => Subject::City,
+            Self::SetProvider { .. }
+            | Self::RemoveProvider { .. }
+            | Self::CountFailure { .. }
+            | Self::ForgetFailures { .. } => Subject::City,
             Self::Sync { user, .. } | Self::Leave { user, .. } => Subject::User(*user),
             Self::NameStaff(naming) => Subject::User(naming.user),
         }

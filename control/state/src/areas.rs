@@ -52,6 +52,8 @@ pub struct TenancyTables {
     pub approvals: OrdMap<u64, Approval>,
     /// Deleted objects, each with the index of its deletion. No new object gets such an id.
     pub retired_ids: OrdMap<Subject, u64>,
+    /// Recent failed logins, by the subjects of accounts that exist in an LDAP directory.
+    pub failed_logins: OrdMap<String, scp_model::provider::FailedLogins>,
 }
 
 impl TenancyTables {

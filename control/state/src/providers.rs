@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Digest, Name, ProjectId, Subject,
-    provider::{ExternalAccount, MappedRole, Provider},
+    Digest, Name, ProjectId, Subject, Timestamp,
+    provider::{ExternalAccount, FailedLogins, MappedRole, Provider},
     tenancy::{CityRole, ProjectRole, User},
 };
 use sha2::{Digest as _, Sha256};
@@ -50,6 +50,12 @@ impl State {
     pub fn disabled_accounts(&self) -> impl Iterator<Item = &str> {
         let accounts = self.tenancy.users.values().filter_map(User::disabled_account);
         accounts.map(|account| account.subject.as_str())
+    }
+
+    /// The failed logins of an account that its directory still counts.
+    pub fn failed_logins(&self, subject: &str, now: Timestamp) -> FailedLogins {
+        let failed = self.tenancy.failed_logins.get(subject).copied();
+        failed.filter(|failed| now < failed.forgotten_at).unwrap_or_default()
     }
 
     pub fn local_user_with_email(&self, email: &str) -> Option<&User> {

@@ -286,6 +286,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Controller(text) => state.residency.controller.replace(text).is_none(),
         Row::Approvers(project, users) => state.tenancy.approvers.insert(project, users).is_none(),
         Row::Approval(number, it) => state.tenancy.approvals.insert(number, *it).is_none(),
+        Row::FailedLogins(subject, failed) => state.tenancy.failed_logins.insert(subject, failed).is_none(),
         Row::RetiredId(subject, index) => state.tenancy.retired_ids.insert(subject, index).is_none(),
         Row::Erasure(project, it) => state.residency.erasures.insert(project, *it).is_none(),
         Row::Vault(partner, it) => state.residency.vaults.insert(partner, *it).is_none(),

@@ -15,6 +15,7 @@ provision() {
     done
     tool domain provision --targetdir "$PWD" --realm TOWN.EXAMPLE --domain TOWN --host-name dc1 --host-ip "$1" \
         --dns-backend NONE --adminpass "$SERVICE" "${options[@]}"
+    tool domain passwordsettings set --account-lockout-threshold 4 --reset-account-lockout-after 15
     tool user create cloud "$SERVICE"
     tool user create joao "$PASSWORD" --given-name João --surname Simões --mail-address joao@town.example
     tool user rename joao --upn joão.simões@town.example

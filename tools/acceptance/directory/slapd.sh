@@ -11,7 +11,9 @@ person() {
 
 entries() {
     printf '%s\n' "dn: $BASE" 'objectClass: domain' 'dc: town' ''
-    printf '%s\n' "dn: cn=cloud,$BASE" 'objectClass: person' 'cn: cloud' 'sn: cloud' "userPassword: $SERVICE" ''
+    printf '%s\n' "dn: cn=cloud,$BASE" 'objectClass: person' 'objectClass: uidObject' 'cn: cloud' 'sn: cloud' 'uid: cloud' "userPassword: $SERVICE" ''
+    printf '%s\n' "dn: cn=policy,$BASE" 'objectClass: device' 'objectClass: pwdPolicy' 'cn: policy' 'pwdAttribute: userPassword' \
+        'pwdLockout: TRUE' 'pwdMaxFailure: 8' 'pwdFailureCountInterval: 900' ''
     person joao 'João Simões' joão.simões@town.example
     person maria 'Maria Costa' maria@town.example
     person rui 'Rui Alves' rui@town.example
@@ -40,6 +42,7 @@ rootpw $SERVICE
 directory "$PWD/data"
 dbnosync
 overlay ppolicy
+ppolicy_default cn=policy,$BASE
 END
         entries | slapadd -q -f slapd.conf
     fi
@@ -54,5 +57,8 @@ modify() {
 }
 disable() { modify "$1" 'replace: pwdAccountLockedTime' 'pwdAccountLockedTime: 000001010000Z'; }
 enable() { modify "$1" 'delete: pwdAccountLockedTime'; }
+
+# failures USER: prints how many failed binds the directory has counted.
+failures() { slapcat -f slapd.conf -a "(uid=$1)" | grep -c '^pwdFailureTime' || true; }
 
 "${@:2}"

@@ -12,7 +12,7 @@ use rustls::{
 };
 use scp_model::Timestamp;
 
-use super::{Account, Opened};
+use super::{Account, Opened, lockout::Policy};
 
 /// Timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -21,10 +21,17 @@ const ACTIVE_DIRECTORY_CAPABILITY: &str = "1.2.840.113556.1.4.800";
 const REFUSED: [u32; 4] = [19, 48, 49, 53];
 /// Milliseconds from 1601, the epoch of `accountExpires`, to 1970.
 const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
+/// The window for an OpenLDAP policy that never forgets failures. Waiting forever would be a lockout of its own.
+const ENDLESS_WINDOW_S: u64 = 86_400;
+#[rustfmt::skip]
+const POLICY_ATTRIBUTES: &[&str] = &[
+    "lockoutThreshold", "lockOutObservationWindow", "msDS-LockoutThreshold", "msDS-LockoutObservationWindow",
+    "pwdMaxFailure", "pwdFailureCountInterval",
+];
 const ANY: &str = "(objectClass=*)";
 #[rustfmt::skip]
 const ATTRIBUTES: &[&str] = &[
-    "objectGUID", "entryUUID", "sAMAccountName", "uid", "displayName", "cn", "mail",
+    "objectGUID", "entryUUID", "sAMAccountName", "userPrincipalName", "uid", "displayName", "cn", "mail",
     "userAccountControl", "accountExpires", "pwdAccountLockedTime", "nsAccountLock", "shadowExpire",
 ];
 
@@ -71,6 +78,29 @@ impl Entry {
             || number("shadowExpire").is_some_and(|day| day <= now.0 / 86_400_000)
             || self.text(&["pwdAccountLockedTime"]) == "000001010000Z"
             || self.text(&["nsAccountLock"]).eq_ignore_ascii_case("true")
+    }
+
+    /// Whether a bind as `account`, which is a DN, `NAME@DOMAIN` or `DOMAIN\NAME`, means this entry.
+    pub(super) fn is_named(&self, account: &str) -> bool {
+        let plain = |name: &str| super::folded(name).replace(' ', "");
+        let short = account.rsplit('\\').next().and_then(|name| name.split('@').next()).unwrap_or(account);
+        plain(self.dn()) == plain(account)
+            || plain(&self.text(&["userPrincipalName"])) == plain(account)
+            || plain(&self.text(&["sAMAccountName"])) == plain(short)
+    }
+
+    /// The lockout policy of a domain, of a password settings object, or of an OpenLDAP password policy.
+    fn lockout_policy(&self) -> Option<Policy> {
+        let number = |names: &[&str]| self.text(names).parse::<i64>().ok().map(i64::unsigned_abs);
+        let threshold = number(&["msDS-LockoutThreshold", "lockoutThreshold", "pwdMaxFailure"])?;
+        let window_ms = match number(&["msDS-LockoutObservationWindow", "lockOutObservationWindow"]) {
+            Some(ticks) => ticks / 10_000,
+            None => {
+                let seconds = number(&["pwdFailureCountInterval"]).filter(|seconds| *seconds > 0);
+                seconds.unwrap_or(ENDLESS_WINDOW_S).saturating_mul(1000)
+            }
+        };
+        Some(Policy::new(threshold.try_into().ok()?, window_ms))
     }
 
     fn group_name(&self) -> String {
@@ -120,6 +150,8 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
 pub(crate) struct Connection {
     ldap: Ldap,
     is_active_directory: bool,
+    /// The server's naming context.
+    domain: String,
     base: String,
     group_base: String,
     user_filter: String,
@@ -152,6 +184,7 @@ impl Connection {
         let mut this = Self {
             ldap,
             is_active_directory: false,
+            domain: String::new(),
             base: settings.base.clone(),
             group_base: settings.group_base.clone(),
             user_filter: settings.user_filter.clone(),
@@ -172,9 +205,10 @@ impl Connection {
         if let Some(root) = search(&mut this.ldap, "", Scope::Base, ANY, wanted).await?.pop() {
             this.is_active_directory =
                 root.values(wanted[0]).contains(&ACTIVE_DIRECTORY_CAPABILITY.as_bytes());
+            this.domain = root.text(&wanted[1..]);
             for base in [&mut this.base, &mut this.group_base] {
                 if base.is_empty() {
-                    *base = root.text(&wanted[1..]);
+                    base.clone_from(&this.domain);
                 }
             }
         }
@@ -212,6 +246,34 @@ impl Connection {
 
     pub(crate) async fn check_password(mut self, entry: &Entry, password: &str) -> Result<Password, String> {
         self.bind(entry.dn(), password).await
+    }
+
+    /// The lockout policy for a person. OpenLDAP does not reveal its default policy, so all of its policies count.
+    pub(super) async fn lockout_policy(&mut self, entry: &Entry) -> Policy {
+        let found = match self.is_active_directory {
+            true => self.resultant_policy(entry).await,
+            false => {
+                search(
+                    &mut self.ldap,
+                    &self.domain,
+                    Scope::Subtree,
+                    "(objectClass=pwdPolicy)",
+                    POLICY_ATTRIBUTES,
+                )
+                .await
+            }
+        };
+        let policies = found.iter().flatten().filter_map(Entry::lockout_policy);
+        policies.reduce(Policy::and).unwrap_or_else(Policy::assumed)
+    }
+
+    /// Reads the password settings object that applies to a person, or else the domain.
+    async fn resultant_policy(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+        let wanted = &["msDS-ResultantPSO"];
+        let person = search(&mut self.ldap, entry.dn(), Scope::Base, ANY, wanted).await?.pop();
+        let own = person.map(|person| person.text(wanted)).filter(|dn| !dn.is_empty());
+        search(&mut self.ldap, own.as_ref().unwrap_or(&self.domain), Scope::Base, ANY, POLICY_ATTRIBUTES)
+            .await
     }
 
     async fn people(&mut self, condition: &str) -> Result<Vec<Entry>, String> {

@@ -9,17 +9,15 @@
 //! # Guarantees
 //! - A password goes only to the first directory that knows the name, and only over TLS.
 //! - A login with a local user's name contacts no directory.
+//! - Wrong passwords [stay below](lockout) the directory's lockout threshold, and none is tried for a service account.
 //! - An outage disables nobody.
 
 pub(crate) mod ldap;
+mod lockout;
 pub(crate) mod oidc;
 pub(crate) mod users;
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use scp_model::{
     Name,
@@ -30,13 +28,7 @@ use scp_state::State;
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::ldap::{Connection, Entry, Password};
-use crate::{
-    Code, Server,
-    frame::overloaded,
-    input::text,
-    throttle::{Throttle, login_failed, too_many},
-    v1::Problem,
-};
+use crate::{Code, Server, frame::overloaded, input::text, throttle::login_failed, v1::Problem};
 
 /// Maximum concurrent directory logins on one node, so that an unresponsive directory cannot use up all of
 /// the API's request slots.
@@ -48,12 +40,12 @@ pub(crate) const PASSWORD_MUST_CHANGE: &str =
 
 pub(crate) struct Limits {
     logins: Semaphore,
-    binds: Throttle,
+    binds: lockout::Binds,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { logins: Semaphore::new(LOGINS_MAX), binds: Throttle::for_binds() }
+        Self { logins: Semaphore::new(LOGINS_MAX), binds: lockout::Binds::default() }
     }
 }
 
@@ -193,7 +185,7 @@ pub(crate) async fn check_password(
             match locate(server, state, &name, who).await {
                 Ok(Some((provider, connection, entry))) => {
                     let (subject, login) = (connection.subject(&entry), entry.login());
-                    let account = bind(server, &provider, connection, &entry, password).await;
+                    let account = bind(server, state, &provider, connection, &entry, password).await;
                     if account.is_err() {
                         tracing::info!(directory = %name, account = entry.dn(), %address, "a login has failed");
                     }
@@ -210,24 +202,26 @@ pub(crate) async fn check_password(
 
 async fn bind(
     server: &Server,
+    state: &State,
     provider: &Opened,
     mut connection: Connection,
     entry: &Entry,
     password: &str,
 ) -> Result<Account, Problem> {
-    let account = connection.account(entry, server.shared.cluster.now()).await;
-    let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
-    // Throttle by account, not by typed name or address, because that is how the directory counts failures.
-    let (binds, anywhere) = (&server.shared.providers.binds, IpAddr::from(Ipv4Addr::UNSPECIFIED));
-    binds.attempt(&account.subject, anywhere).map_err(|wait| too_many("failed logins as this user", wait))?;
-    let verdict = connection.check_password(entry, password).await.map_err(|it| provider.unavailable(&it))?;
-    if verdict == Password::Refused {
+    // A locked service account would stop every login of the city.
+    if state.providers().any(|(_, settings)| settings.issuer().is_none() && entry.is_named(&settings.account))
+    {
         return Err(login_failed());
     }
-    binds.succeeded(&account.subject, anywhere);
-    if verdict == Password::Accepted {
-        Ok(account)
-    } else {
-        Err(Problem::new(Code::Forbidden, PASSWORD_MUST_CHANGE))
+
+    let account = connection.account(entry, server.shared.cluster.now()).await;
+    let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
+    let policy = connection.lockout_policy(entry).await;
+    let check =
+        async { connection.check_password(entry, password).await.map_err(|it| provider.unavailable(&it)) };
+    match lockout::counted(server, &account.subject, policy, check).await? {
+        Password::Accepted => Ok(account),
+        Password::Refused => Err(login_failed()),
+        Password::MustChange => Err(Problem::new(Code::Forbidden, PASSWORD_MUST_CHANGE)),
     }
 }

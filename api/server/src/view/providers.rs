@@ -10,6 +10,8 @@ pub(super) fn verb(change: &ChangeLogins) -> &'static str {
         ChangeLogins::Sync { .. } => "synchronise",
         ChangeLogins::Leave { .. } => "disable the leaver",
         ChangeLogins::NameStaff(_) => "give a name for staff-only sites to",
+        ChangeLogins::CountFailure { .. } => "try a directory's password in",
+        ChangeLogins::ForgetFailures { .. } => "forget failed logins in",
     }
 }
 
@@ -24,7 +26,9 @@ pub(super) fn changes(state: &State, change: &ChangeLogins) -> Vec<String> {
         ChangeLogins::NameStaff(naming) => {
             (&naming.account.provider, vec![format!("name={}", naming.staff_name)])
         }
-        ChangeLogins::Leave { .. } => return Vec::new(),
+        ChangeLogins::Leave { .. }
+        | ChangeLogins::CountFailure { .. }
+        | ChangeLogins::ForgetFailures { .. } => return Vec::new(),
     };
     lines.insert(0, format!("directory={name}"));
     lines

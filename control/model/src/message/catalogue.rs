@@ -215,6 +215,7 @@ catalogue! {
 
     // Logins from directories.
     provider_changed(directory) = "the directory {directory} or this user was changed meanwhile; repeat the request";
+    account_has_no_try_left(limit) = "failed logins of one account: at most {limit}";
     too_many_providers(limit) = "directories: at most {limit}";
     managed_by_provider(user, directory) =
         "the password, roles and details of {user} come from a directory: scpctl directory show {directory}";

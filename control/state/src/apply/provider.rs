@@ -47,6 +47,13 @@ impl Effect for ChangeLogins {
                 Ok(())
             }
             Self::NameStaff(naming) => name_staff(change, naming),
+            Self::CountFailure { subject, limit, window_ms } => {
+                count_failure(change, subject, *limit, *window_ms)
+            }
+            Self::ForgetFailures { subject } => {
+                change.state.tenancy.failed_logins.remove(subject);
+                Ok(())
+            }
         }
     }
 }
@@ -132,6 +139,23 @@ fn name_staff(change: &mut Change<'_>, naming: &StaffNaming) -> Verdict {
     }
     let user = change.state.tenancy.users.get_mut(&known.unwrap_or(*id)).expect("it was found or created");
     user.staff_name = Some(staff_name.clone());
+    Ok(())
+}
+
+fn count_failure(change: &mut Change<'_>, subject: &str, limit: u32, window_ms: u64) -> Verdict {
+    coded_bytes_within("subject", subject.len(), RECORD_BYTES_MAX)?;
+    let now = change.now();
+    let failed = change.state.failed_logins(subject, now);
+    if failed.count >= limit {
+        return Err(message::account_has_no_try_left(limit).limit_reached());
+    }
+
+    let table = &mut change.state.tenancy.failed_logins;
+    let forgotten = table.iter().filter(|(_, failed)| failed.forgotten_at <= now);
+    for subject in forgotten.map(|(subject, _)| subject.clone()).collect::<Vec<_>>() {
+        table.remove(&subject);
+    }
+    table.insert(subject.to_owned(), failed.with_another(now, window_ms));
     Ok(())
 }
 

@@ -61,9 +61,11 @@ impl State {
                 message::set_provider(name, self.provider_settings(provider).join(", "))
             }
             ChangeLogins::RemoveProvider { name } => message::remove_provider(name),
-            ChangeLogins::Sync { .. } | ChangeLogins::Leave { .. } | ChangeLogins::NameStaff(_) => {
-                return Vec::new();
-            }
+            ChangeLogins::Sync { .. }
+            | ChangeLogins::Leave { .. }
+            | ChangeLogins::NameStaff(_)
+            | ChangeLogins::CountFailure { .. }
+            | ChangeLogins::ForgetFailures { .. } => return Vec::new(),
         };
         let rules = self.tenancy.approvers.keys();
         rules

@@ -7,7 +7,7 @@ use scp_model::{
     Actor, Command, Proposal, Report, Unit,
     app::status::Job,
     backup_target::{RepositoryReport, TargetReport},
-    command::AppStep,
+    command::{AppStep, ChangeLogins},
     operation::OperationChange,
 };
 
@@ -21,6 +21,10 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
             matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
         (_, Command::ChangeOperation(it)) => it.change == OperationChange::Renew,
+        // The login itself has an entry.
+        (_, Command::ChangeLogins(it)) => {
+            matches!(**it, ChangeLogins::CountFailure { .. } | ChangeLogins::ForgetFailures { .. })
+        }
         (Actor::Node(_), Command::ReportTarget(it)) => match &it.report {
             TargetReport::Reach(_) | TargetReport::Locks(_) => true,
             TargetReport::Protection(_) => false,

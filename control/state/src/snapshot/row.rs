@@ -20,6 +20,7 @@ use scp_model::{
     node::Node,
     operation::Operation,
     outside::OutsideCopy,
+    provider::FailedLogins,
     residency::{DataClass, LegalBasis, Residency},
     resource::Resource,
     root::{BuiltRoot, RootSpec},
@@ -105,6 +106,7 @@ pub(super) enum Row {
     Rotation(u64, Timestamp),
     PinnedKey(ResourceId, u64),
     LeftFolder(ResourceId),
+    FailedLogins(String, FailedLogins),
 }
 
 /// The eviction of a VM, in the format of the first level.
@@ -183,6 +185,7 @@ pub(super) enum RowOf<'a> {
     Rotation(u64, Timestamp),
     PinnedKey(ResourceId, u64),
     LeftFolder(ResourceId),
+    FailedLogins(&'a str, FailedLogins),
 }
 
 /// The parts of the state that exist only once.

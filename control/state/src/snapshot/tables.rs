@@ -95,7 +95,9 @@ fn register_rows(tables: &crate::ResidencyTables) -> impl Iterator<Item = RowOf<
 fn tenancy_rows(tables: &crate::TenancyTables) -> impl Iterator<Item = RowOf<'_>> {
     let rules = tables.approvers.iter().map(|(project, approvers)| RowOf::Approvers(*project, approvers));
     let approvals = tables.approvals.iter().map(|(number, approval)| RowOf::Approval(*number, approval));
-    rules.chain(approvals).chain(tables.retired_ids.iter().map(|(id, index)| RowOf::RetiredId(*id, *index)))
+    let retired = tables.retired_ids.iter().map(|(id, index)| RowOf::RetiredId(*id, *index));
+    let failed = tables.failed_logins.iter().map(|(subject, failed)| RowOf::FailedLogins(subject, *failed));
+    rules.chain(approvals).chain(retired).chain(failed)
 }
 
 fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {

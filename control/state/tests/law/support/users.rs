@@ -48,7 +48,8 @@ fn person(email: &str) -> Person {
 }
 
 /// Parses the login provider commands: `provider set roles=admin`, which gives those roles to the user group
-/// named `it`, `provider sync USER`, `provider staff USER name=NAME`, `provider leave USER` and `provider remove`.
+/// named `it`, `provider sync USER`, `provider staff USER name=NAME`, `provider leave USER`,
+/// `provider try USER`, with a limit of two in a minute, `provider accept USER` and `provider remove`.
 fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
     let town = name("town");
     let version = world.state.provider(&town).map_or(0, |it| it.version);
@@ -89,6 +90,8 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
                 person: person("a@b"),
             })
         }
+        "try" => ChangeLogins::CountFailure { subject: line.subject(1).into(), limit: 2, window_ms: 60_000 },
+        "accept" => ChangeLogins::ForgetFailures { subject: line.subject(1).into() },
         "leave" => ChangeLogins::Leave { user: user(), version },
         _ => ChangeLogins::RemoveProvider { name: town },
     }

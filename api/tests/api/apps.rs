@@ -311,3 +311,33 @@ async fn services_are_validated_and_keep_their_limits_but_not_removed_variables(
     let state = city.cluster.snapshot();
     assert_eq!(state.apps().next().expect("the shop").spec.template.total_memory_mib(), 512 + 64);
 }
+
+#[tokio::test]
+async fn a_staff_group_belongs_to_one_directory() {
+    let city = FakeCity::risen().await;
+    let add_directory = async |name: &str| {
+        let settings =
+            json!({ "urls": ["ldaps://dc.invalid"], "account": "a", "secret": "s", "skip_test": true });
+        city.put("admin", &format!("/v1/directories/{name}"), settings).await.ok();
+    };
+    let rule = |groups: &[&str]| json!({ "staff_only": { "groups": groups } });
+    let groups_of = async |app: &str| {
+        city.get("member", &format!("/v1/apps/{app}")).await.ok()["staff_only"]["groups"].clone()
+    };
+
+    push(&city, "member", "early", rule(&["Clerks"])).await.ok();
+    add_directory("town").await;
+    push(&city, "member", "late", rule(&["Clerks"])).await.ok();
+    assert_eq!(groups_of("late").await, json!(["Clerks"]));
+
+    add_directory("school").await;
+    for app in ["early", "late"] {
+        assert_eq!(groups_of(app).await, json!(["town:Clerks"]));
+        patch(&city, "member", &format!("/v1/apps/{app}"), rule(&["Clerks", "school:Clerks"])).await.ok();
+        assert_eq!(groups_of(app).await, json!(["school:Clerks", "town:Clerks"]));
+    }
+    assert_eq!(
+        patch(&city, "member", "/v1/apps/late", rule(&["Choir"])).await.invalid(),
+        ["staff_only.groups"]
+    );
+}

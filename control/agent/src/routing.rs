@@ -56,6 +56,7 @@ pub fn is_same(a: &State, b: &State) -> bool {
     a.has_machines_of(b)
         && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
         && a.tenancy.users.ptr_eq(&b.tenancy.users)
+        && a.providers().eq(b.providers())
 }
 
 /// The names for which the router has certificates from the city's CA.
@@ -97,7 +98,7 @@ impl Builder<'_> {
         self.routing.trusted_proxies = settings.trusted_proxies.iter().copied().collect();
         let mut pool = pool_name(resource.key());
         if !site.access.is_public() {
-            let (pool, access) = (std::mem::take(&mut pool), site.access.clone());
+            let (pool, access) = (std::mem::take(&mut pool), self.state.rule_in_force(&site.access));
             self.routing.restricted.push(RestrictedSite { owner: resource.id, pool, access });
         }
         if !site.access.groups.is_empty() {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Name, ProjectId, Subject, Timestamp, UserId,
+    Name, ProjectId, Since, Subject, Timestamp, UserId,
     directory::Blob,
     tenancy::{CityRole, ProjectRole},
 };
@@ -39,6 +39,9 @@ pub struct Provider {
     pub roles: BTreeSet<(String, MappedRole)>,
     /// The Raft index of the last change. In a command, the version that the command replaces, or 0.
     pub version: u64,
+    /// The provider was added beside another, so its groups count only in the staff rules that name it.
+    #[serde(default, with = "Since::<5>")]
+    pub is_secondary: bool,
 }
 
 impl Provider {

@@ -3,11 +3,14 @@
 //! The router talks to browsers. `scpd` talks to the directory, and signs *passes* with the node's identity key, so a pass is valid
 //! on every node and needs no storage. A connection to `staff.sock` carries one [`Request`] and its [`Reply`].
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Timestamp, network::IpRange};
+use crate::{Name, Since, Timestamp, network::IpRange};
 
 /// The login page's subdomain below the city's domain. It is a separate origin, so no tenant's script runs
 /// there.
@@ -20,11 +23,22 @@ pub struct AccessRule {
     pub groups: BTreeSet<String>,
     /// Requires a client address in one of these networks.
     pub networks: BTreeSet<IpRange>,
+    /// The directories in which each of `groups` counts. A group has no entry if its rule was made below level 5, or
+    /// before the city had a directory. The state then supplies the directories that are not
+    /// [secondary](crate::provider::Provider::is_secondary).
+    #[serde(default, with = "Since::<5>")]
+    pub directories: BTreeMap<String, BTreeSet<Name>>,
 }
 
 impl AccessRule {
     pub fn is_public(&self) -> bool {
         self.groups.is_empty() && self.networks.is_empty()
+    }
+
+    /// Whether the members of a directory's group are allowed.
+    pub fn admits_group(&self, directory: &str, group: &str) -> bool {
+        let has_directory = |names: &BTreeSet<Name>| names.iter().any(|name| name.as_str() == directory);
+        self.groups.contains(group) && self.directories.get(group).is_none_or(has_directory)
     }
 
     /// Whether the client's address is allowed. An unknown address matches no network.

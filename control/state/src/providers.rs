@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Digest, Name, ProjectId, Subject, Timestamp,
     provider::{ExternalAccount, FailedLogins, MappedRole, Provider},
+    staff::AccessRule,
     tenancy::{CityRole, ProjectRole, User},
 };
 use sha2::{Digest as _, Sha256};
@@ -50,6 +51,17 @@ impl State {
     pub fn disabled_accounts(&self) -> impl Iterator<Item = &str> {
         let accounts = self.tenancy.users.values().filter_map(User::disabled_account);
         accounts.map(|account| account.subject.as_str())
+    }
+
+    /// A staff rule with the directories of all its groups.
+    pub fn rule_in_force(&self, rule: &AccessRule) -> AccessRule {
+        let primary =
+            || self.providers().filter(|(_, provider)| !provider.is_secondary).map(|(name, _)| name.clone());
+        let mut complete = rule.clone();
+        for group in &rule.groups {
+            complete.directories.entry(group.clone()).or_insert_with(|| primary().collect());
+        }
+        complete
     }
 
     /// The failed logins of an account that its directory still counts.

@@ -53,7 +53,7 @@ pub struct LoadBalancer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct StaffOnly {
-    /// A directory login of a member of one of these groups.
+    /// A directory login of a member of one of these groups. In a city with several directories, each is `DIRECTORY:GROUP`.
     pub groups: Option<Vec<String>>,
     /// A client address in one of these networks, in CIDR notation.
     pub networks: Option<Vec<String>>,

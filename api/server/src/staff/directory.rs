@@ -11,7 +11,7 @@ use ring::{
     hmac,
 };
 use scp_model::{
-    Kind,
+    Kind, Name,
     staff::{Login, Methods, Person, Redirect, Refusal},
 };
 use scp_state::State;
@@ -73,17 +73,23 @@ pub(super) fn refusal(problem: Problem) -> Refusal {
     }
 }
 
-/// Those of a person's groups that staff-only sites name, spelled as in their rules.
-fn named_by_sites(state: &State, own: &BTreeSet<String>) -> BTreeSet<String> {
+/// Those of a person's groups in a directory that staff-only sites name, spelled as in their rules.
+fn named_by_sites(state: &State, directory: &Name, own: &BTreeSet<String>) -> BTreeSet<String> {
     let owners = state.resources_of(Kind::App).chain(state.resources_of(Kind::LoadBalancer));
-    let named = owners.filter_map(|owner| owner.spec.site()).flat_map(|site| &site.access.groups);
-    named.filter(|group| own.contains(&providers::folded(group))).cloned().collect()
+    let mut named = BTreeSet::new();
+    for site in owners.filter_map(|owner| owner.spec.site()) {
+        let groups = state.rule_in_force(&site.access).directories.into_iter();
+        let matching = groups
+            .filter(|(group, names)| names.contains(directory) && own.contains(&providers::folded(group)));
+        named.extend(matching.map(|(group, _)| group));
+    }
+    named
 }
 
 fn person_of(state: &State, provider: &Opened, account: Account, refresh_token: &str) -> Person {
     Person {
         subject: format!("{} {refresh_token} {}", provider.name, account.subject),
-        groups: named_by_sites(state, &account.groups),
+        groups: named_by_sites(state, &provider.name, &account.groups),
         user: account.login,
         full_name: account.person.full_name,
         email: account.person.email,
@@ -211,7 +217,7 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> 
     let token = decrypt(&provider.settings.secret.0, token).ok_or(Refusal::Denied)?;
     let work = async { Issuer::discover(server, &provider).await?.refresh(&token).await };
     let own = rechecked(&provider, work).await?;
-    Ok(Person { groups: named_by_sites(state, &own), ..person.clone() })
+    Ok(Person { groups: named_by_sites(state, &provider.name, &own), ..person.clone() })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod directory;
 mod names;
 mod pass;
+pub(crate) mod rule;
 
 use std::{
     collections::BTreeMap,

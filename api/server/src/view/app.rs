@@ -74,7 +74,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         default_route: !spec.site.omits_default_route,
         router_addresses: router_addresses(state),
         allow_http: spec.site.allows_http,
-        staff_only: staff_only(&spec.site),
+        staff_only: staff_only(state, &spec.site),
         release: status.live,
         next_release: status.next,
         runtime: program.root.as_ref().map_or_else(|| program.runtime.to_string(), ToString::to_string),
@@ -113,9 +113,9 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     }
 }
 
-pub(crate) fn staff_only(site: &Site) -> Option<v1::StaffOnly> {
+pub(crate) fn staff_only(state: &State, site: &Site) -> Option<v1::StaffOnly> {
     (!site.access.is_public()).then(|| v1::StaffOnly {
-        groups: Some(site.access.groups.iter().cloned().collect()),
+        groups: Some(crate::staff::rule::group_texts(state, &site.access)),
         networks: Some(site.access.networks.iter().map(ToString::to_string).collect()),
     })
 }

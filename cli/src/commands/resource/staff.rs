@@ -7,7 +7,7 @@ pub const STAFF_OPTIONS: [&str; 3] = ["staff_group", "staff_network", "no_staff_
 
 #[derive(Debug, clap::Args)]
 pub struct StaffOptions {
-    /// Require a directory login of a member of this group, at all routes; repeat it for several; replaces the present groups
+    /// Require a directory login of a member of this group, at all routes; DIRECTORY:GROUP if the city has several directories; repeat it for several; replaces the present groups
     #[arg(long, value_name = "GROUP")]
     staff_group: Option<Vec<String>>,
     /// Admit only clients in these networks, at all routes; replaces the present networks

@@ -216,6 +216,8 @@ catalogue! {
     // Logins from directories.
     provider_changed(directory) = "the directory {directory} or this user was changed meanwhile; repeat the request";
     account_has_no_try_left(limit) = "failed logins of one account: at most {limit}";
+    staff_group_needs_directory(directories, example) =
+        "the city has the directories {directories}; put the group's directory before its name, as in {example}";
     too_many_providers(limit) = "directories: at most {limit}";
     managed_by_provider(user, directory) =
         "the password, roles and details of {user} come from a directory: scpctl directory show {directory}";

@@ -70,7 +70,7 @@ impl Served for App {
             .running
             .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
-        change_access(&mut app.site, body.staff_only.as_ref(), invalid);
+        change_access(look.state, &mut app.site, body.staff_only.as_ref(), invalid);
         app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
         if let Some(groups) = &body.security_groups {
             let found = groups
@@ -306,12 +306,18 @@ fn ranges(field: &str, texts: &[String], invalid: &mut Invalid) -> BTreeSet<IpRa
     texts.iter().filter_map(|text| invalid.take(field, text.parse::<IpRange>())).collect()
 }
 
-pub(super) fn change_access(site: &mut Site, change: Option<&v1::StaffOnly>, invalid: &mut Invalid) {
+pub(super) fn change_access(
+    state: &State,
+    site: &mut Site,
+    change: Option<&v1::StaffOnly>,
+    invalid: &mut Invalid,
+) {
     let Some(v1::StaffOnly { groups, networks }) = change else { return };
-    if let Some(groups) = groups {
-        site.access.groups = groups.iter().map(|it| it.trim().to_owned()).collect();
-        let has_dn = site.access.groups.iter().any(|it| it.to_lowercase().starts_with("cn="));
-        invalid.check(!has_dn, "staff_only.groups", "give the group's name instead of its DN");
+    if let Some(groups) = groups
+        && let Some(rule) =
+            invalid.take("staff_only.groups", crate::staff::rule::with_groups(state, &site.access, groups))
+    {
+        site.access = rule;
     }
     if let Some(networks) = networks {
         site.access.networks = ranges("staff_only.networks", networks, invalid);

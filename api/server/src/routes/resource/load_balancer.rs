@@ -49,7 +49,7 @@ impl Served for LoadBalancer {
             url: routes.first().map(|route| state.app_settings().url(&route.host, &route.path)),
             routes: routes.iter().map(ToString::to_string).collect(),
             allow_http: resource.spec.site().is_some_and(|site| site.allows_http),
-            staff_only: resource.spec.site().and_then(view::staff_only),
+            staff_only: resource.spec.site().and_then(|site| view::staff_only(state, site)),
             port,
             allow: self.sources.as_ref().map(|sources| sources.iter().map(ToString::to_string).collect()),
             router_addresses: view::router_addresses(state),
@@ -98,7 +98,7 @@ impl Served for LoadBalancer {
         match &mut it.front {
             Front::Http(site) => {
                 invalid.check(body.allow.is_none(), "allow", message::sources_need_tcp().english());
-                change_access(site, body.staff_only.as_ref(), invalid);
+                change_access(look.state, site, body.staff_only.as_ref(), invalid);
                 change_site(site, &body.add_routes, &body.remove_routes, body.allow_http, invalid)
             }
             Front::Tcp(_) | Front::Private(_) | Front::Closed => {

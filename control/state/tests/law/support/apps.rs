@@ -182,9 +182,11 @@ fn site(line: &Line<'_>) -> Site {
     let routes = list(line, "routes").into_iter().map(|route| route.parse().expect("a route"));
     let groups = list(line, "staff").into_iter().map(String::from).collect();
     let networks = list(line, "staff-networks").into_iter().map(|it| it.parse().expect("a range")).collect();
+    let directories = list(line, "town-groups").into_iter();
+    let directories = directories.map(|group| (group.to_string(), [name("town")].into())).collect();
     Site {
         routes: routes.collect(),
-        access: scp_model::staff::AccessRule { groups, networks },
+        access: scp_model::staff::AccessRule { groups, networks, directories },
         ..Site::default()
     }
 }

@@ -49,7 +49,10 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             Command::RecordAccess(Box::new(RecordAccess { access: Access::Console, subject, abroad }))
         }
         "attempt" => Command::RecordAttempt(Box::new(RecordAttempt {
-            attempt: Attempt::Login,
+            attempt: match line.setting("staff") {
+                Some(directory) => Attempt::StaffLogin { directory: Name::new(directory).ok() },
+                None => Attempt::Login,
+            },
             subject: Subject::City,
             who: Some(line.subject(0).to_owned()),
             failure: Some("wrong password".into()),

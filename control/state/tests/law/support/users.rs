@@ -58,7 +58,14 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
         "set" => {
             let roles = city_roles(line.setting("roles").unwrap_or("")).into_iter();
             let roles = roles.map(|role| ("it".to_owned(), MappedRole::City(role))).collect();
-            let provider = Provider { roles, version, secret: Blob("secret".into()), ..Provider::default() };
+            let is_secondary = line.setting("secondary").is_some();
+            let provider = Provider {
+                roles,
+                version,
+                is_secondary,
+                secret: Blob("secret".into()),
+                ..Provider::default()
+            };
             ChangeLogins::SetProvider { name: town, provider }
         }
         "sync" => {

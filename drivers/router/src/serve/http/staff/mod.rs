@@ -116,8 +116,9 @@ impl Credentials {
 
 /// Returns the login with only the groups that the site names, or `None` if the person is in none of them.
 fn for_site(login: &Login, access: &AccessRule) -> Option<Login> {
+    let directory = login.person.directory();
     let mut login = login.clone();
-    login.person.groups.retain(|group| access.groups.contains(group));
+    login.person.groups.retain(|group| access.admits_group(directory, group));
     (!login.person.groups.is_empty()).then_some(login)
 }
 

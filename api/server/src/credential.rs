@@ -81,6 +81,9 @@ impl Credential {
         if token.has_expired(now) {
             return Err(TokenError::ApiExpired);
         }
+        if token.is_suspended {
+            return Err(TokenError::ApiSuspended);
+        }
         let owner =
             state.tenancy.users.get(&token.user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))

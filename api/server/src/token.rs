@@ -200,6 +200,8 @@ pub enum TokenError {
     ApiUnknown,
     #[error("the API token has expired")]
     ApiExpired,
+    #[error("the API token is suspended, because its owner's password was reset")]
+    ApiSuspended,
     #[error("its user has no role in its scope")]
     NoRole,
     #[error("its login had no quorum, and the city has one again")]
@@ -223,6 +225,9 @@ impl From<TokenError> for Problem {
                 );
             }
             TokenError::ApiUnknown | TokenError::ApiExpired => "Make another one: scpctl token create NAME",
+            TokenError::ApiSuspended => {
+                "Its owner or an administrator can resume it: scpctl token resume NAME"
+            }
             TokenError::Malformed
             | TokenError::SignerUnknown
             | TokenError::Signature

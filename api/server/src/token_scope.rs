@@ -90,6 +90,7 @@ impl Scoped {
         let token = self.api_token.map(|id| match state.tenancy.api_tokens.get(&id) {
             Some(token) if token.user != user.id => Err(TokenError::ApiUnknown),
             Some(token) if token.has_expired(now) => Err(TokenError::ApiExpired),
+            Some(token) if token.is_suspended => Err(TokenError::ApiSuspended),
             Some(token) => Ok(WithToken { id, limits: token.limits }),
             None => Err(TokenError::ApiUnknown),
         });

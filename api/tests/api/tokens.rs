@@ -121,8 +121,11 @@ async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::OK);
     city.delete("admin", "/v1/users/member/grants/default").await.ok();
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::NOT_FOUND);
-    // A new password revokes logins, but not API tokens.
+    // A reset of the password suspends API tokens.
     city.put("admin", "/v1/users/member/password", json!({ "password": "a wholly new sentence" })).await.ok();
+    assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::UNAUTHORIZED);
+    assert_eq!(status(Method::POST, "/v1/api-tokens/ci/resume").await, StatusCode::UNAUTHORIZED);
+    city.post("admin", "/v1/api-tokens/ci/resume", json!({})).await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::OK);
     city.delete("admin", "/v1/users/member").await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::UNAUTHORIZED);

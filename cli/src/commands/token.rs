@@ -40,6 +40,11 @@ pub enum Command {
     },
     /// Set labels of an API token, or remove them
     Label(label::Set),
+    /// Accept an API token again that a reset of its owner's password has suspended
+    Resume {
+        /// Name or id of the API token
+        token: String,
+    },
     /// Revoke a token
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Revoke {
@@ -80,6 +85,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 fields([("name", it.name.clone())].into_iter().chain(label::row(&it.labels)))
             };
             label::set(app, "api-tokens", None, order, show).await
+        }
+        Command::Resume { token } => {
+            let resumed = app.client().await?.resume_api_token(token).await?;
+            app.out.talk(format!("The API token {} is accepted again.", resumed.name));
+            Ok(())
         }
         Command::Revoke { id } => revoke(id, app).await,
     }
@@ -145,7 +155,8 @@ fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
         |time: Option<v1::Time>, otherwise: &str| time.map_or(otherwise.to_owned(), |it| it.to_string());
     let api_rows = api.iter().map(|it| {
         let (expires, used) = (time(it.expires_at, "never"), time(it.used_at, "never"));
-        [it.name.clone(), it.user.name.clone(), rights(it), it.created_at.to_string(), expires, used]
+        let may = if it.suspended { "nothing: suspended".to_owned() } else { rights(it) };
+        [it.name.clone(), it.user.name.clone(), may, it.created_at.to_string(), expires, used]
     });
     let join_rows = join.iter().map(|it| {
         let used_by = it.used_by.clone().unwrap_or_default();

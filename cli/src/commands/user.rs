@@ -310,10 +310,20 @@ async fn set_password(
         (false, _) => None,
     };
     let password = new_password(target, new, app.out)?;
-    client.set_password(target, &v1::PasswordSet { password, current_password }).await?;
+    let user = client.set_password(target, &v1::PasswordSet { password, current_password }).await?;
     app.out.talk(format!("The password of {target} is set; tokens given until now are refused."));
     if own {
         app.out.talk("Log in again: scpctl login");
+        return Ok(());
+    }
+
+    let tokens = collect(v1::ListQuery::default(), |query| client.list_api_tokens(query)).await?;
+    for v1::ApiToken { id, name, .. } in
+        tokens.iter().filter(|token| token.suspended && token.user.id == user.id)
+    {
+        app.out.talk(format!(
+            "The API token {name} is suspended. If {target} made it: scpctl token resume {id}"
+        ));
     }
     Ok(())
 }

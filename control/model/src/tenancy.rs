@@ -337,6 +337,9 @@ pub struct ApiToken {
     pub created_at: Timestamp,
     /// When the token was last used. It is updated at most once an hour, so the actual last use can be up to an hour later.
     pub used_at: Option<Timestamp>,
+    /// Somebody else has reset the owner's password, so whoever knew the old one may have made this token.
+    #[serde(default, with = "Since::<5>")]
+    pub is_suspended: bool,
 }
 
 impl ApiToken {

@@ -253,6 +253,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::CreateUser(CreateUser { id, .. }) | Command::UpdateUser(UpdateUser { id, .. }) | Command::DeleteUser(DeleteUser { id, .. }) => Subject::User(*id),
         Command::EndSession(EndSession { user, .. }) | Command::SetTotp(SetTotp { user, .. }) | Command::UseSecondFactor(UseSecondFactor { user, .. }) => Subject::User(*user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
+        Command::ResumeApiToken(it) => Subject::ApiToken(it.id),
         Command::RevokeApiToken(RevokeApiToken { id, .. }) | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. }) => Subject::ApiToken(*id),
         Command::CreateKeypair(CreateKeypair { id, .. }) | Command::DeleteKeypair(DeleteKeypair { id, .. }) => Subject::Keypair(*id),
         Command::CreateFlavor(CreateFlavor { id, .. }) | Command::DeleteFlavor(DeleteFlavor { id, .. }) => Subject::Flavor(*id),

@@ -38,6 +38,8 @@ played! {
     theft: SealSecrets ReplaceAuthority;
     // Not simulated. A golden test of the state covers this command, as does the CLI test table `directories` on real servers.
     directories: ChangeLogins;
+    // Not simulated. A golden test of the state covers this command, as does the CLI test table `directories`.
+    suspensions: ResumeApiToken;
     // `crate::migration` covers this command, with a finer model of guests than the cities have.
     migration: MigrateVm;
     // Not simulated. The CLI test table `audit` exchanges countersignatures between two real cities.

@@ -149,8 +149,20 @@ type Token = Api["ApiToken"];
 const limits = (it: Token) =>
   [it.project?.name, it.role && word(it.role), it.read_only && t("Read-only")].filter(Boolean).join(", ") || t("None");
 
+const manages = (token: Token) => may.administer() || token.user.id === viewer.get()?.me.user;
+
+const resume = (token: Token) =>
+  manages(token) &&
+  !!token.suspended &&
+  action(t("Resume"), () => ({
+    title: `${t("Resume")}: ${token.name}`,
+    intro: t("The owner's password was reset. Resume the token only if the owner made it."),
+    command: () => ["token", "resume", token.id],
+    run: () => send("POST", `/v1/api-tokens/${token.id}/resume`),
+  }));
+
 const revoke = (token: Token) =>
-  (may.administer() || token.user.id === viewer.get()?.me.user) &&
+  manages(token) &&
   destructive(t("Revoke"), () => ({
     title: `${t("Revoke")}: ${token.name}`,
     loses: () => `${t("Programs that use this token lose their access.")} ${t("This cannot be undone.")}`,
@@ -166,10 +178,10 @@ export const tokens = screenOf<Token>({
   about: "Access for programs, such as a deployment pipeline or monitoring.",
   owner: "city",
   create: () => [createToken(), projects().length > 0 && configureOpenStack()],
-  actions: (it) => [revoke(it)],
+  actions: (it) => [resume(it), revoke(it)],
   columns: () => [
     [t("User"), (it) => it.user.name],
-    [t("Limits"), limits],
+    [t("Limits"), (it) => (it.suspended ? t("Suspended") : limits(it))],
     [t("Last used"), (it) => <Ago time={it.used_at} />],
     [t("Expires"), (it) => <Ago time={it.expires_at} />],
   ],

@@ -119,7 +119,7 @@ function actions(user: User) {
     !user.directory &&
       action(t("Set the password"), () => ({
         title: `${t("Set the password")}: ${user.name}`,
-        intro: t("Every login of this user ends, in browsers and in scpctl."),
+        intro: t("Every login of this user ends, and their API tokens are suspended."),
         fields: { password: newPasswordField() },
         command: () => on("user password", user),
         run: ({ password }) =>

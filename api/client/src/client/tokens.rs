@@ -26,6 +26,11 @@ impl Client {
         self.create(&["v1", "api-tokens"], &request).await
     }
 
+    /// Ends the suspension that follows a reset of the owner's password.
+    pub async fn resume_api_token(&self, token: &str) -> Result<ApiToken> {
+        self.json(Call::new(Method::POST, &["v1", "api-tokens", token, "resume"])).await
+    }
+
     /// Revokes a token by id or name. The caller's own tokens are matched first.
     pub async fn revoke_api_token(&self, token: &str) -> Result<()> {
         self.delete(&["v1", "api-tokens", token], None).await

@@ -102,6 +102,9 @@ pub struct ApiToken {
     /// When the token was last used, to the hour; absent if never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<Time>,
+    /// The owner's password was reset, and the token is refused until it is resumed.
+    #[serde(default)]
+    pub suspended: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

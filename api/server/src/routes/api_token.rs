@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use scp_model::{
     ApiTokenId, Command, Subject, UserId,
-    command::{CreateApiToken, RevokeApiToken},
+    command::{CreateApiToken, ResumeApiToken, RevokeApiToken},
     tenancy::{ApiToken, TokenLimits},
 };
 
@@ -163,6 +163,18 @@ pub(crate) async fn label_api_token(
 ) -> Answer {
     let id = managed(&call, &token)?;
     label::set(&mut call, Subject::ApiToken(id), &body).await?;
+    one(&call, id)
+}
+
+/// Resume an API token that a reset of its owner's password has suspended.
+#[utoipa::path(post, path = "/v1/api-tokens/{token}/resume", tag = "access", params(("token", description = "id or name")),
+    responses(
+        (status = 200, body = v1::ApiToken),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn resume_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
+    let id = managed(&call, &token)?;
+    call.has_fresh_proof()?;
+    call.commit(Command::ResumeApiToken(ResumeApiToken { id })).await?;
     one(&call, id)
 }
 

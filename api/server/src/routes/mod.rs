@@ -98,6 +98,7 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(session::create_session, session::show_session, session::delete_session))
         .routes(routes!(api_token::list_api_tokens, api_token::create_api_token))
         .routes(routes!(api_token::get_api_token, api_token::label_api_token, api_token::revoke_api_token))
+        .routes(routes!(api_token::resume_api_token))
         .routes(routes!(status::show))
         .routes(routes!(history::show_history))
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))

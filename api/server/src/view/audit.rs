@@ -173,6 +173,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
         Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_) | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
+        Command::ResumeApiToken(_) => "resume",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
         Command::SetTotp(it) => if it.secret.is_some() { "enable TOTP of" } else { "disable TOTP of" },

@@ -121,6 +121,7 @@ pub(crate) fn api_token(state: &State, token: &ApiToken) -> v1::ApiToken {
         created_at: token.created_at.into(),
         expires_at: token.expires_at.map(Into::into),
         used_at: token.used_at.map(Into::into),
+        suspended: token.is_suspended,
     }
 }
 

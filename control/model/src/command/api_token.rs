@@ -23,6 +23,12 @@ pub struct RevokeApiToken {
     pub id: ApiTokenId,
 }
 
+/// Ends a token's suspension.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumeApiToken {
+    pub id: ApiTokenId,
+}
+
 /// Records when an API token was last used. The node that receives a request with the token proposes this if
 /// the recorded time is an hour old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -198,6 +198,7 @@ commands! {
         ChangeLogins(Box<ChangeLogins>) = 243,
         ChangeTarget(Box<ChangeTarget>) = 245,
         ReportTarget(Box<ReportTarget>) = 246,
+        ResumeApiToken(ResumeApiToken) = 249,
     }
 }
 

@@ -6,12 +6,14 @@
 //!                       └─────────────────────────┘
 //!       RevokeApiToken, DeleteUser, DeleteProject (of its only project), UpdateUser that revokes all tokens
 //! ```
+//! A token is suspended when somebody else sets its owner's password, until `ResumeApiToken`.
+//!
 //! Permissions are checked twice. The API checks the owner's current permissions and the token's limits on them. This module
 //! checks again that the token is in force and within its limits: both may have changed before the command reached the log.
 
 use scp_model::{
     Actor, ApiTokenId, Command, EventKind, ProjectId, Proposal, Rejection, Subject, UserId,
-    command::{CreateApiToken, ImageChange, RecordApiTokenUse, RevokeApiToken},
+    command::{CreateApiToken, ImageChange, RecordApiTokenUse, ResumeApiToken, RevokeApiToken},
     tenancy::ApiToken,
 };
 
@@ -53,6 +55,7 @@ impl Effect for CreateApiToken {
             expires_at: self.expires_at,
             created_at: now,
             used_at: None,
+            is_suspended: false,
         };
         if token.has_expired(now) {
             return Err(invalid("expires_at", "has passed already"));
@@ -86,6 +89,19 @@ impl Effect for RevokeApiToken {
     }
 }
 
+impl Effect for ResumeApiToken {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let Some(token) = change.state.tenancy.api_tokens.get_mut(&self.id) else {
+            return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
+        };
+        if std::mem::take(&mut token.is_suspended) {
+            let owner = Subject::User(token.user);
+            change.event(owner, None, EventKind::UserChanged);
+        }
+        Ok(())
+    }
+}
+
 impl Effect for RecordApiTokenUse {
     /// Records the time of the token's last use. Several nodes may propose this concurrently; only the first
     /// proposal has an effect.
@@ -115,6 +131,13 @@ impl Change<'_> {
         ids.into_iter().for_each(|id| self.drop_api_token(id));
     }
 
+    pub(super) fn suspend_api_tokens_of(&mut self, user: UserId) {
+        let tokens: Vec<ApiToken> = self.state.api_tokens_of(user).cloned().collect();
+        for token in tokens {
+            self.state.tenancy.api_tokens.insert(token.id, ApiToken { is_suspended: true, ..token });
+        }
+    }
+
     /// Drops the tokens that are limited to this project, which is being deleted.
     pub(super) fn drop_api_tokens_for(&mut self, project: ProjectId) {
         let only =
@@ -130,7 +153,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     let refused = |why: &str| Err(Rejection::Forbidden { why: why.into() });
     let is_enabled = state.tenancy.users.get(&user).is_some_and(|user| user.enabled);
     let token = state.tenancy.api_tokens.get(&token).filter(|token| token.user == user && is_enabled);
-    let Some(token) = token.filter(|token| !token.has_expired(state.time)) else {
+    let Some(token) = token.filter(|token| !token.has_expired(state.time) && !token.is_suspended) else {
         return refused("the API token was revoked or has expired");
     };
     if matches!(

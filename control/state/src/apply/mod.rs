@@ -310,7 +310,7 @@ fn effect(command: &Command) -> &dyn Effect {
         DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor
         DeleteFlavor AssignImage DeleteImage BindVm EvacuateVm SetVmPower RebootVm DeleteVm
         Report DeleteResource SetResourceQuota AssignReplica AssignMember ReplacePrimary
-        AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken
+        AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken ResumeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;

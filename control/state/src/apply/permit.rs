@@ -116,7 +116,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::CorrectTime(_) | Command::SetDataRules(_) | Command::SetDataClass(_)
         | Command::SetLegalBasis(_) | Command::RecordAccess(_) | Command::AddDisk(_)
         | Command::RemoveDisk(_) | Command::ChangeVm(_) | Command::CreateApiToken(_)
-        | Command::RevokeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
+        | Command::RevokeApiToken(_) | Command::ResumeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
         | Command::ControlVm(_) | Command::SetTotp(_) | Command::ChangeDirectory(_) | Command::ChangeLogins(_) => Speaker::Owner,
     }
 }

@@ -1,7 +1,7 @@
 //! Users and their roles.
 
 use scp_model::{
-    EventKind, Level, Name, ProjectId, Rejection, Subject, UserId,
+    Actor, EventKind, Level, Name, ProjectId, Rejection, Subject, UserId,
     command::{CreateUser, DeleteUser, UpdateUser},
     directory::Target,
     message,
@@ -131,9 +131,14 @@ impl Effect for UpdateUser {
             change.state.tenancy.users.insert(self.id, changed);
             change.event(subject, None, EventKind::UserChanged);
         }
-        // API tokens stay valid when their owner merely gets a new password.
+        // A new password revokes no API token, but a reset suspends them: a thief of the old password may have made some.
         if self.revoke_tokens && self.password_hash.is_none() {
             change.drop_api_tokens_of(self.id);
+        }
+        let is_reset =
+            self.password_hash.is_some() && change.actor.without_address() != Actor::User(self.id, None);
+        if is_reset && change.state.level >= Level::FIFTH {
+            change.suspend_api_tokens_of(self.id);
         }
         Ok(())
     }

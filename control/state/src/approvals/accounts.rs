@@ -48,6 +48,11 @@ impl State {
             }
             Command::SetTotp(set) => takeover(set.user, "change the second factor of"),
             Command::CreateApiToken(create) => takeover(create.user, "create an API token of"),
+            // Resuming a token gives the same access as creating one.
+            Command::ResumeApiToken(resume) => {
+                let token = self.tenancy.api_tokens.get(&resume.id);
+                token.map(|token| takeover(token.user, "create an API token of")).unwrap_or_default()
+            }
             Command::ChangeLogins(change) => self.provider_needs(change),
             _ => Vec::new(),
         }

@@ -214,6 +214,16 @@ export const texts = {
     "El servidor sigue en mantenimiento hasta que lo devuelva al servicio.",
     "Ο διακομιστής μένει σε συντήρηση ώσπου να τον επαναφέρετε.",
   ],
+  "Every login of this user ends, and their API tokens are suspended.": [
+    "Todas as sessões deste utilizador terminam, e os seus tokens de API são suspensos.",
+    "Se cierran todas las sesiones de este usuario y se suspenden sus tokens de API.",
+    "Όλες οι συνδέσεις του χρήστη λήγουν και τα διακριτικά API του αναστέλλονται.",
+  ],
+  "The owner's password was reset. Resume the token only if the owner made it.": [
+    "A palavra-passe do titular foi reposta. Retome o token apenas se o titular o criou.",
+    "Se restableció la contraseña del titular. Reanude el token solo si lo creó el titular.",
+    "Έγινε επαναφορά του κωδικού του κατόχου. Επανενεργοποιήστε το διακριτικό μόνο αν το δημιούργησε ο κάτοχος.",
+  ],
   Revoke: ["Revogar", "Revocar", "Ανάκληση"],
   "Unused join token": ["Token de adesão por usar", "Token de unión sin usar", "Αχρησιμοποίητο διακριτικό ένταξης"],
 } satisfies Texts;

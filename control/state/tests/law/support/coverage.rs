@@ -45,7 +45,7 @@ names! { command_name, COMMANDS, Command:
     CreateImage AssignImage DeleteImage CreateVm BindVm EvacuateVm SetVmPower RebootVm DeleteVm Report
     CreateResource ChangeResource DeleteResource SetResourceQuota AssignReplica
     AssignMember ReplacePrimary AllowDatabaseExtension CorrectTime SetDataRules SetDataClass SetLegalBasis
-    RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
+    RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken ResumeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica ControlVm MigrateVm
     SetRecoveryKey DealSecret AddProjectKey

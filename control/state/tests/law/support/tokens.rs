@@ -29,6 +29,10 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let id = ApiTokenId::from_u128(world.number("api_token", line.subject(0)));
             Command::RevokeApiToken(RevokeApiToken { id })
         }
+        "resume-api-token" => {
+            let id = ApiTokenId::from_u128(world.number("api_token", line.subject(0)));
+            Command::ResumeApiToken(ResumeApiToken { id })
+        }
         "use-api-token" => {
             let id = ApiTokenId::from_u128(world.number("api_token", line.subject(0)));
             Command::RecordApiTokenUse(RecordApiTokenUse { id })

@@ -16,6 +16,10 @@ use crate::{Name, Since, Timestamp, network::IpRange};
 /// there.
 pub const LOGIN_LABEL: &str = "scp-login";
 
+/// Maximum size of a pass, which the router stores in two cookies. A request with one fits in the 8 KiB that proxies allow for a
+/// URL or a header.
+pub const PASS_BYTES_MAX: usize = 7_400;
+
 /// Who may reach a site. A request must meet each condition that is not empty, so the default admits everybody.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRule {

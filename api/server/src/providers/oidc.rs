@@ -23,6 +23,7 @@ use crate::Server;
 /// Timeout for each of a login's three requests.
 const TIMEOUT: Duration = Duration::from_secs(6);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const GOOGLE: &str = "https://accounts.google.com";
 const ALGORITHMS: [Algorithm; 6] = [
     Algorithm::RsaSsaPkcs1V15Sha256,
     Algorithm::RsaSsaPkcs1V15Sha512,
@@ -102,6 +103,8 @@ fn login_of(claims: &Value) -> String {
 
 fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
     let values = match claim {
+        // Google lists no groups, but vouches for the Workspace domain.
+        "" if claims["iss"] == GOOGLE => vec![&claims["hd"]],
         "" => vec![&claims["groups"], &claims["roles"]],
         path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
     };
@@ -167,6 +170,10 @@ impl Issuer {
             .append_pair("nonce", &derived("nonce", pending))
             .append_pair("code_challenge", &derived("", &derived("verifier", pending)))
             .append_pair("code_challenge_method", "S256");
+        // Google lacks that scope, and issues a refresh token only together with a consent.
+        if optional.contains(&"offline_access") && self.metadata["issuer"] == GOOGLE {
+            url.query_pairs_mut().append_pair("access_type", "offline").append_pair("prompt", "consent");
+        }
         Ok(url.into())
     }
 
@@ -287,6 +294,24 @@ mod tests {
         let claims =
             |is_verified| serde_json::json!({ "sub": "7", "email": "a@b", "email_verified": is_verified });
         assert_eq!([true, false].map(|is_verified| login_of(&claims(is_verified))), ["a@b", "7"]);
+    }
+
+    #[test]
+    fn google_is_asked_for_a_refresh_token_and_its_domain_is_a_group() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let metadata =
+            serde_json::json!({ "issuer": GOOGLE, "authorization_endpoint": "https://login.invalid/" });
+        let issuer = Issuer { http: reqwest::Client::new(), settings: Provider::default(), metadata };
+        let url = |optional: &[&str]| {
+            issuer.login_url("https://site.invalid/", "google~1", optional).expect("it is https")
+        };
+        assert!(url(&["offline_access"]).ends_with("&access_type=offline&prompt=consent"));
+        assert!(!url(&["groups"]).contains("consent"));
+
+        let groups =
+            |issuer: &str| groups_of(&serde_json::json!({ "iss": issuer, "hd": "town.example" }), "");
+        assert_eq!(Vec::from_iter(groups(GOOGLE)), ["town.example"]);
+        assert!(groups("https://other.invalid").is_empty());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use ring::{
     hmac,
 };
 use scp_model::{
-    Kind, Name,
+    Kind, Level, Name,
     staff::{Login, Methods, Person, Redirect, Refusal},
 };
 use scp_state::State;
@@ -32,9 +32,10 @@ use crate::{
 const LIFETIME_MS: u64 = 10 * 3_600_000;
 /// Lifetime of a login that cannot be rechecked.
 const UNCHECKED_LIFETIME_MS: u64 = 5 * 60_000;
-/// Maximum size of a refresh token. The signed login must still fit in a cookie after the token is
-/// Base64-encoded twice.
-const REFRESH_TOKEN_BYTES_MAX: usize = 1700;
+/// Maximum size of a refresh token. It is Base64-encoded twice, and must leave room for the rest of a pass.
+const REFRESH_TOKEN_BYTES_MAX: usize = 3500;
+/// The same while a router of release 0.4 may get the pass, which it stores in one cookie.
+const LEVEL_4_REFRESH_TOKEN_BYTES_MAX: usize = 1700;
 
 fn cipher(client_secret: &str) -> LessSafeKey {
     let key = hmac::sign(
@@ -159,13 +160,19 @@ pub(super) async fn start_oidc(
     Ok(Redirect { url, pending })
 }
 
-/// Whether a refresh token can serve for all rechecks. Some providers accept it only once, or not from this client.
-async fn is_reusable(issuer: &Issuer, token: &str) -> bool {
-    let mut is_usable = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len());
-    for _ in 0..2 {
-        is_usable = is_usable && matches!(issuer.refresh(token).await, Ok(Some(_)));
+/// Checks that a refresh token can serve for all rechecks. Some providers accept it only once, or not from this client.
+async fn check_reusable(state: &State, issuer: &Issuer, token: &str) -> Result<(), String> {
+    let bytes_max =
+        if state.level >= Level::FIFTH { REFRESH_TOKEN_BYTES_MAX } else { LEVEL_4_REFRESH_TOKEN_BYTES_MAX };
+    if token.is_empty() {
+        return Err("the provider has issued no refresh token".into());
     }
-    is_usable
+    if token.len() > bytes_max {
+        return Err(format!("the refresh token has {} bytes, and at most {bytes_max} fit", token.len()));
+    }
+    issuer.refresh(token).await?.ok_or("the refresh token yields no ID token")?;
+    issuer.refresh(token).await?.ok_or("the refresh token is valid only once")?;
+    Ok(())
 }
 
 /// Finishes an OpenID login, and fills in `member` with what becomes known about the person.
@@ -185,8 +192,10 @@ pub(super) async fn finish_oidc(
     let work = async {
         let issuer = Issuer::discover(server, &provider).await?;
         let (account, token) = issuer.redeem(redirect_uri, &code, pending).await?;
-        let token = is_reusable(&issuer, &token).await.then_some(token);
-        Ok::<_, String>((account, token))
+        let reusable = check_reusable(state, &issuer, &token).await.inspect_err(|cause| {
+            tracing::warn!(directory = %provider.name, cause, "a staff login lasts only five minutes");
+        });
+        Ok::<_, String>((account, reusable.ok().map(|()| token)))
     };
     let (account, token) = exchange(server, &provider, work).await?;
     member.subject.clone_from(&account.subject);
@@ -222,7 +231,25 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::{decrypt, encrypt};
+    use scp_model::{NodeId, Timestamp, staff::PASS_BYTES_MAX};
+
+    use super::{Login, Person, REFRESH_TOKEN_BYTES_MAX, decrypt, encrypt};
+    use crate::staff::pass::Claims;
+
+    #[test]
+    fn the_largest_refresh_token_fits_in_a_pass() {
+        let token = encrypt("secret", &"t".repeat(REFRESH_TOKEN_BYTES_MAX)).expect("it is short");
+        let person = Person {
+            subject: format!("entra {token} {}", "s".repeat(120)),
+            user: "u".repeat(60),
+            full_name: "n".repeat(60),
+            email: "e".repeat(60),
+            groups: (0..5).map(|number| format!("{number:036}")).collect(),
+        };
+        let expires_at = Timestamp(1_900_000_000_000);
+        let claims = Claims { signer: NodeId(u64::MAX), expires_at, login: Login { person, expires_at } };
+        assert!(claims.sign("site", |_| [0; 64]).len() <= PASS_BYTES_MAX);
+    }
 
     #[test]
     fn only_the_client_secret_opens_a_refresh_token() {

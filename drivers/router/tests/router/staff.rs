@@ -54,7 +54,8 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
                 Request::FinishOidc { query, pending, .. } => admit(query == "code=1" && pending == "a; b"),
                 Request::Verify { pass, audience } => admit(audiences.get(&pass) == Some(&audience)),
                 Request::Sign { audience, .. } => {
-                    let pass = format!("pass-{}", audiences.len());
+                    // As long as a pass with a large refresh token.
+                    let pass = format!("{:x>width$}", audiences.len(), width = staff::PASS_BYTES_MAX);
                     audiences.insert(pass.clone(), audience);
                     staff::Reply::Pass(pass)
                 }
@@ -108,6 +109,7 @@ impl Browser {
             for line in reply.headers.get_all("set-cookie") {
                 let (name, value) =
                     line.to_str().unwrap().split(';').next().unwrap().split_once('=').unwrap();
+                assert!(name.len() + value.len() <= 4096, "a browser drops {name}");
                 self.cookies.insert((host.into(), name.into()), value.into());
             }
             self.history.push(url);
@@ -179,8 +181,9 @@ async fn a_ticket_is_valid_for_one_browser_and_a_session_for_one_site() {
     other.open(HOST, "/").await;
     let ticket = clerk.history.iter().find(|url| url.path() == "/.scp/login").unwrap();
     assert!(is_form(&other.go(ticket.clone(), "").await));
-    for pass in clerk.cookies.values() {
-        other.cookies.insert((WIKI.into(), format!("__Host-scp-staff-{:032x}", 2)), pass.clone());
+    for ((host, name), start) in &clerk.cookies {
+        let rest = clerk.cookies.get(&(host.clone(), format!("{name}-2"))).map_or("", String::as_str);
+        other.cookies.insert((WIKI.into(), format!("__Host-scp-staff-{:032x}", 2)), format!("{start}{rest}"));
         assert!(is_form(&other.open(WIKI, "/w").await));
     }
     assert_eq!(clerk.open(LOGIN, "/?host=elsewhere.example&to=/").await.status, 400);

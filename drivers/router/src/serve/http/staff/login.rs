@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::{Method, Response, body::Incoming};
-use scp_model::staff::{AccessRule, Login, Refusal, Reply, Request};
+use scp_model::staff::{AccessRule, Login, PASS_BYTES_MAX, Refusal, Reply, Request};
 use tokio::time::timeout;
 
 use super::{
     COOKIE_BYTES_MAX, LOGIN_PATH, Visit, encode, field, for_site,
     form::{self, Notice},
-    ticket_audience, with_cookie,
+    ticket_audience, with_cookie, with_pass,
 };
 use crate::serve::{
     http::{
@@ -55,7 +55,7 @@ pub(in crate::serve::http) async fn answer(visit: Visit<'_>, body: Incoming) -> 
             };
             Ok(with_cookie(attempt.log_in(request).await?, OIDC_COOKIE, ""))
         }
-        LOGOUT_PATH => Ok(with_cookie(form::logged_out(), LOGIN_COOKIE, "")),
+        LOGOUT_PATH => Ok(with_pass(form::logged_out(), LOGIN_COOKIE, "")),
         _ => Err(Failure::NoRoute),
     }
 }
@@ -90,7 +90,7 @@ impl<'a> Attempt<'a> {
     }
 
     async fn resume(&self) -> Answer {
-        let Some(pass) = self.visit.cookie(LOGIN_COOKIE) else { return self.form(None).await };
+        let Some(pass) = self.visit.pass(LOGIN_COOKIE) else { return self.form(None).await };
         let request = Request::Verify { pass, audience: AUDIENCE.to_owned() };
         match self.visit.client.server.sessions.log_in(request).await {
             Err(Refusal::Denied) => self.form(None).await,
@@ -136,8 +136,8 @@ impl<'a> Attempt<'a> {
         let pass = sessions.sign(&login, AUDIENCE.to_owned(), None).await?;
         // Set an empty cookie if the real one is too large, so that a previous user's cookie is replaced in
         // either case.
-        let cookie = if pass.text.len() > COOKIE_BYTES_MAX { "" } else { pass.text.as_str() };
-        Ok(with_cookie(self.issue_ticket(&login).await?, LOGIN_COOKIE, cookie))
+        let cookie = if pass.text.len() > PASS_BYTES_MAX { "" } else { pass.text.as_str() };
+        Ok(with_pass(self.issue_ticket(&login).await?, LOGIN_COOKIE, cookie))
     }
 
     async fn issue_ticket(&self, login: &Login) -> Answer {

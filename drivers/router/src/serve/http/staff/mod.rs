@@ -22,7 +22,7 @@ use hyper::{
 use scp_model::{
     ResourceId,
     routing::USER_HEADERS,
-    staff::{AccessRule, Login, Person, Refusal, Request},
+    staff::{AccessRule, Login, PASS_BYTES_MAX, Person, Refusal, Request},
 };
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
@@ -165,9 +165,20 @@ fn with_cookie(mut response: Response<Content>, name: &str, value: &str) -> Resp
     response
 }
 
+/// The name of the cookie with the part of a pass that does not fit in the cookie `name`.
+fn overflow_cookie(name: &str) -> String {
+    format!("{name}-2")
+}
+
+/// Stores a pass in the cookie `name` and its overflow cookie. An empty pass ends the session.
+fn with_pass(response: Response<Content>, name: &str, pass: &str) -> Response<Content> {
+    let (start, rest) = pass.split_at_checked(COOKIE_BYTES_MAX).unwrap_or((pass, ""));
+    with_cookie(with_cookie(response, name, start), &overflow_cookie(name), rest)
+}
+
 impl Visit<'_> {
     pub fn credentials(&self, route: &Route) -> Credentials {
-        let text = self.cookie(&session_cookie(route));
+        let text = self.pass(&session_cookie(route));
         let pass = text.map(|text| Pass { text, audience: session_audience(route) });
         Credentials { client: self.client.clone(), site: route.owner, address: self.visitor.address, pass }
     }
@@ -178,7 +189,7 @@ impl Visit<'_> {
                 Some(LOGIN_PATH) => return self.redeem_ticket(route, access).await.map(Verdict::Respond),
                 Some(LOGOUT_PATH) => {
                     let response = pages::see_other(self.login_url(login::LOGOUT_PATH)?);
-                    return Ok(Verdict::Respond(with_cookie(response, &session_cookie(route), "")));
+                    return Ok(Verdict::Respond(with_pass(response, &session_cookie(route), "")));
                 }
                 _ => {}
             }
@@ -217,14 +228,14 @@ impl Visit<'_> {
         };
         let Some(login) = login else { return Ok(response) };
         let pass = sessions.sign(&login, session_audience(route), None).await?;
-        if pass.text.len() > COOKIE_BYTES_MAX {
+        if pass.text.len() > PASS_BYTES_MAX {
             tracing::warn!(
                 host = route.host,
-                "a staff session does not fit a cookie; use shorter names of groups"
+                "a staff session does not fit its cookies; use shorter names of groups"
             );
             return Err(Failure::LoginUnavailable);
         }
-        let response = with_cookie(response, &session_cookie(route), &pass.text);
+        let response = with_pass(response, &session_cookie(route), &pass.text);
         sessions.remember(pass, Arc::new(login));
         Ok(response)
     }
@@ -255,6 +266,11 @@ impl Visit<'_> {
 
     fn cookie(&self, name: &str) -> Option<String> {
         headers::cookie(&self.head.headers, name).filter(|it| !it.is_empty()).map(str::to_owned)
+    }
+
+    /// Reads what [`with_pass`] has stored.
+    fn pass(&self, name: &str) -> Option<String> {
+        Some(self.cookie(name)? + &self.cookie(&overflow_cookie(name)).unwrap_or_default())
     }
 
     fn query(&self) -> &str {

@@ -124,6 +124,32 @@ async fn a_deployment_waits_for_its_new_database_and_the_next_keeps_the_settings
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_deployment_takes_over_nothing_by_its_name_alone() {
+    let city = city().await;
+    city.cluster.seen_as.get_or_init(|| with_ready_databases);
+    let deploy = async |body: Value| {
+        let staged = upload(&city, "member", "hr.zip", zip(&[("index.php", "<?php echo 1;")])).await.ok();
+        city.post("member", &target(&staged), body).await
+    };
+    let data = |app: &Value| json!([app["persistent_share"], app["databases"][0]["database"]["name"]]);
+    let staff_only = json!({ "groups": [], "networks": ["192.0.2.0/24"] });
+    let first = deploy(json!({ "name": "hr", "database": "mysql", "staff_only": staff_only })).await.ok();
+    assert_eq!(deploy(json!({ "name": "hr", "create_only": true })).await.invalid(), ["name"]);
+
+    city.delete("member", "/v1/apps/hr?purge=true").await.expect(204);
+    assert_eq!(deploy(json!({ "name": "hr", "database": "mysql" })).await.invalid(), ["take_over"]);
+    let empty = deploy(json!({ "name": "hr", "database": "mysql", "take_over": false })).await.ok();
+    assert_eq!((data(&empty), &empty["staff_only"]), (json!(["hr-files-2", "hr-2"]), &Value::Null));
+    assert_eq!(data(&deploy(json!({ "name": "hr", "database": "mysql" })).await.ok()), data(&empty));
+
+    city.delete("member", "/v1/apps/hr?purge=true").await.expect(204);
+    let heir = deploy(json!({ "name": "hr", "database": "mysql", "take_over": true })).await.ok();
+    assert_eq!((data(&heir), &heir["staff_only"]), (data(&first), &staff_only));
+    assert_eq!(heir["databases"][0]["user"], "hr-app-2", "the former login stays valid");
+    assert_eq!(deploy(json!({ "name": "reports", "database": "hr" })).await.ok()["staff_only"], staff_only);
+}
+
 #[tokio::test]
 async fn only_the_uploader_deploys_and_a_repeat_with_the_key_is_done_once() {
     let city = city().await;

@@ -2,6 +2,8 @@
 //!
 //! Creating the release is the operation's point of no return. The scheduler then rolls it out.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_client::{
@@ -16,6 +18,7 @@ use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedData
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::claims::{Claimed, ProjectData, Undecided, asks_for_take_over, share_owner};
 use crate::{
     Error, Exit, Host, Result,
     dump::{self, DatabaseLogin, Dump, DumpRegion, Purpose},
@@ -39,6 +42,10 @@ pub struct AppPush {
     pub shares: BTreeSet<String>,
     /// The size of the application's own share.
     pub share_size_mib: Option<u64>,
+    /// Whether to use an existing share or database that has the name of one that the push would create. With
+    /// `false`, the new one gets another name. When absent, such a push is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub take_over: Option<bool>,
     /// The change to the application. The bindings of `databases` are added to it.
     pub change: AppChange,
 }
@@ -150,6 +157,7 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
         }
         existing => {
             let app = release(push, existing.as_ref(), host).await?;
+            claims::mark_finished(push, host).await?;
             let next = app.spec.next_release;
             (app, next)
         }
@@ -171,15 +179,22 @@ async fn release(
     existing: Option<&Resource<v1::App>>,
     host: &dyn Host,
 ) -> Result<Resource<v1::App>> {
+    let data = ProjectData::fetch(&push.name, push.project.as_deref(), host).await?;
+    let Claimed { push, own_share, note } = push.claim(existing, &data)?;
+    note.into_iter().for_each(|note| host.say(note));
+
     let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
+    owner.share = own_share;
     (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
     check_routes(&owner, &change.add_routes, host).await?;
     // Request everything before awaiting anything, so that the servers prepare it concurrently.
     for database in &push.databases {
         create_database(&owner, &database.wanted(), host).await?;
     }
-    create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await?;
+    for share in create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await? {
+        claims::mark_unfinished::<Volume>(&share, owner.name, host).await?;
+    }
     for database in &push.databases {
         let Bound { bind, region } = bind(&owner, database, host).await?;
         change.bind.push(bind);
@@ -322,6 +337,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let order = order.map_err(|it| Error::new(Exit::Refused, "name_taken", it.what).remedy(it.remedy))?;
     let Some(order) = order else { return Ok(()) };
     let made = client.create_resource::<Database>(&order).await?;
+    claims::mark_unfinished::<Database>(&made.id, owner.name, host).await?;
     host.say(format!("Created the {} database {name}.", engine.product()));
     if owner.city.single_server {
         host.say(
@@ -331,14 +347,16 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     warn_if_unplaceable::<Database>(&made.id, host).await
 }
 
-/// Creates the shares that do not exist, and grows the application's own share to `size_mib`.
+/// Creates the shares that do not exist, and grows the application's own share to `size_mib`. Returns the
+/// ids of the new shares.
 pub async fn create_shares(
     owner: &Owner<'_>,
     names: BTreeSet<String>,
     size_mib: Option<u64>,
     host: &dyn Host,
-) -> Result<()> {
+) -> Result<Vec<String>> {
     let (client, project) = (host.client().await?, owner.project.as_deref());
+    let mut created = Vec::new();
     for name in &names {
         let existing = found(client.get_resource::<Volume>(name, project).await)?;
         match owner.share_step(name, existing.as_ref().map(|it| &it.spec), size_mib) {
@@ -346,12 +364,13 @@ pub async fn create_shares(
                 let made = client.create_resource::<Volume>(&order).await?;
                 host.say(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
                 warn_if_unplaceable::<Volume>(&made.id, host).await?;
+                created.push(made.id);
             }
             ShareStep::Grow(change) => drop(client.change_resource::<Volume>(name, project, &change).await?),
             ShareStep::Keep => {}
         }
     }
-    Ok(())
+    Ok(created)
 }
 
 async fn warn_if_unplaceable<T: ResourceKind>(id: &str, host: &dyn Host) -> Result<()> {

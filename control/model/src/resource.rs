@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Name, ProjectId, ResourceId, Since, Timestamp, VmId,
     alert::Alert,
-    app::{App, settings::AppSettings},
+    app::{App, LastApp, settings::AppSettings},
     backup::BackupSchedule,
     database::Database,
     iscsi::IscsiExport,
@@ -45,6 +45,10 @@ pub struct Resource {
     /// Set if the resource was deleted and only its data is retained.
     #[serde(default, with = "Since::<3>")]
     pub trashed: Option<Box<Trashed>>,
+    /// For a share or a database, the application whose data it holds. It is recorded when that application
+    /// changes or is deleted.
+    #[serde(default, with = "Since::<5>")]
+    pub last_app: Option<Box<LastApp>>,
 }
 
 impl Resource {

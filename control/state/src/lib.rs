@@ -27,6 +27,7 @@
 //! never block `apply`.
 
 pub mod alert_queue;
+mod app_data;
 pub mod apply;
 pub mod approvals;
 pub mod apps;

@@ -26,7 +26,10 @@ pub struct Owner<'a> {
     pub name: &'a str,
     pub project: Option<String>,
     pub network: Option<String>,
+    is_new: bool,
     pub is_php: bool,
+    /// The name of the share for the application's own files.
+    pub share: String,
     /// The share of a persistent application, and whether it runs an image.
     persistent: Option<(&'a str, bool)>,
     pub bound: &'a [v1::AppDatabase],
@@ -88,6 +91,24 @@ fn joined(start: &str, end: &str) -> String {
     format!("{start:.0$}-{end}", NAME_BYTES_MAX - 1 - end.len())
 }
 
+/// The name of a share or database whose usual name is taken.
+pub fn numbered(usual: &str, number: usize) -> String {
+    joined(usual, &number.to_string())
+}
+
+/// Whether [`numbered`] gives this name for `usual`.
+pub fn is_numbered(name: &str, usual: &str) -> bool {
+    let number = name.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
+    number.is_some_and(|number| numbered(usual, number) == name)
+}
+
+fn own_share(name: &str, app: Option<&v1::App>) -> String {
+    let usual = joined(name, "files");
+    let mut mounted = app.iter().flat_map(|app| &app.mounts).map(|mount| &mount.share);
+    let persistent = app.and_then(|app| app.persistent_share.as_ref());
+    persistent.or_else(|| mounted.find(|share| is_numbered(share, &usual))).cloned().unwrap_or(usual)
+}
+
 impl<'a> Owner<'a> {
     /// Creates the owner. `project` is used only if the application is new.
     pub fn new(
@@ -100,7 +121,9 @@ impl<'a> Owner<'a> {
             name,
             project: existing.and_then(|it| Some(it.project.as_ref()?.id.clone())).or(project),
             network: existing.and_then(|it| Some(it.spec.network.as_ref()?.id.clone())),
+            is_new: existing.is_none(),
             is_php: program.runtime == Runtime::Php.word(),
+            share: own_share(name, existing.map(|it| &it.spec)),
             persistent: existing
                 .and_then(|it| it.spec.persistent_share.as_deref())
                 .map(|share| (share, program.runtime == Runtime::Oci.word())),
@@ -214,7 +237,7 @@ impl<'a> Owner<'a> {
         let schema = wanted.schema.clone().or_else(|| bound.map(|it| it.schema.clone()));
         let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
         let bound = bound.filter(|bound| wanted.user.as_ref().is_none_or(|user| *user == bound.user));
-        let name = wanted.user.clone().unwrap_or_else(|| joined(self.name, "app"));
+        let name = wanted.user.clone().unwrap_or_else(|| self.user_name(spec));
         // The password of an existing binding cannot be read, so an import needs a temporary user.
         let user = if bound.is_none() {
             Some(DatabaseUser { name, password: new_password() })
@@ -240,6 +263,17 @@ impl<'a> Owner<'a> {
             scheme: wanted.scheme.clone(),
         };
         Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }
+    }
+
+    /// The name of the application's own database user. A new application does not take the user of an earlier
+    /// namesake, which may have been restored, or may be later.
+    fn user_name(&self, database: &Database) -> String {
+        let usual = joined(self.name, "app");
+        let is_taken =
+            |name: &String| self.is_new && database.last_app.is_some() && database.users.contains(name);
+        let others = (2..=database.users.len() + 1).map(|number| numbered(&usual, number));
+        let mut names = std::iter::once(usual.clone()).chain(others);
+        names.find(|name| !is_taken(name)).expect("there are more names than users")
     }
 
     /// A temporary database user that imports the application's dump.
@@ -280,7 +314,7 @@ impl<'a> Owner<'a> {
     }
 
     pub fn own_share(&self) -> String {
-        joined(self.name, "files")
+        self.share.clone()
     }
 
     /// Creates a share that does not exist, and grows the application's own to `size_mib`.

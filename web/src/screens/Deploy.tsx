@@ -1,7 +1,7 @@
 // Deploying an archive: upload, the advisor's findings, and the form that starts the rollout.
 import { useState } from "preact/hooks";
 import { type ApiError, asApiError, upload, url } from "../api/client";
-import { useGet } from "../api/hooks";
+import { useAll, useGet } from "../api/hooks";
 import type { Api, App } from "../api/types";
 import { fileArgument, inProject, option, readPairs, size } from "../forms/command";
 import { Input } from "../forms/Input";
@@ -9,6 +9,7 @@ import {
   action,
   advanced,
   type Context,
+  checkboxField,
   type Field,
   fileField,
   nameField,
@@ -134,8 +135,47 @@ function dumpFields(staged: Staged) {
   };
 }
 
-const deployFields = (staged: Staged) => ({
+const takeOverField = (): Field =>
+  advanced({
+    label: t("If a share or database of this name exists"),
+    type: "select",
+    optional: true,
+    initial: "",
+    choices: [
+      { value: "", text: t("Ask") },
+      { value: "false", text: t("Leave it, and start empty") },
+      { value: "true", text: t("Take over its data") },
+    ],
+  });
+
+/** The project's applications, and the one from whose page the deployment was started. */
+interface Existing {
+  names: string[];
+  chosen?: string;
+}
+
+function replaceField({ names, chosen }: Existing): Field {
+  const label = t("Replace the code of the existing application of this name");
+  return {
+    ...checkboxField(label, t("It keeps its data, its routes and its access rule.")),
+    optional: undefined,
+    when: (it) => it.name !== chosen && names.includes(it.name ?? ""),
+  };
+}
+
+/** An existing application keeps its access rule. */
+function newAccessFields({ names }: Existing) {
+  const { access, groups, networks } = accessFields();
+  const ifNew = (field: Field): Field => ({
+    ...field,
+    when: (it) => !names.includes(it.name ?? "") && (field.when?.(it) ?? true),
+  });
+  return { access: ifNew(access), groups: ifNew(groups), networks: ifNew(networks) };
+}
+
+const deployFields = (staged: Staged, existing: Existing) => ({
   name: nameField(staged.name ?? ""),
+  replace: replaceField(existing),
   ...composeFields(staged),
   ...section(t("Data"), {
     database: !isCompose(staged) && databaseField(staged),
@@ -150,9 +190,10 @@ const deployFields = (staged: Staged) => ({
           )
         : t("Files that the application writes anywhere else are lost. Separate the directories with commas."),
     },
+    take_over: takeOverField(),
     conflicts: conflictsField(),
   }),
-  ...section(t("Access"), staged.existing ? { access: false, groups: false, networks: false } : accessFields()),
+  ...section(t("Access"), newAccessFields(existing)),
   ...section(t("Settings"), {
     env: {
       label: t("Variables"),
@@ -167,17 +208,18 @@ const deployFields = (staged: Staged) => ({
   }),
 });
 
-const deploy = (staged: Staged) =>
+const deploy = (staged: Staged, existing: Existing) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.source.title}`,
     intro:
-      staged.existing &&
-      t("{name} exists already, and gets a new release under that name.", { name: staged.existing.name }),
+      existing.chosen &&
+      t("{name} exists already, and gets a new release under that name.", { name: existing.chosen }),
     manual: "operating/applications",
-    fields: deployFields(staged),
+    fields: deployFields(staged, existing),
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", it.name), option("--db", it.database)],
       option("--import", fileArgument(it.dump || it.packaged_dump)),
+      it.take_over && `--take-over=${it.take_over}`,
       option("--instances", it.instances),
       option("--memory", it.memory_mib && size(Number(it.memory_mib))),
       [option("--runtime", it.runtime), option("--command", it.command), option("--conflicts", it.conflicts)],
@@ -191,6 +233,8 @@ const deploy = (staged: Staged) =>
     run: (it, context) =>
       push(staged, context, {
         name: it.name,
+        create_only: it.name !== existing.chosen && !it.replace,
+        take_over: it.take_over ? it.take_over === "true" : undefined,
         database: it.database || undefined,
         packaged_dump: it.packaged_dump || undefined,
         // The name may be that of a restricted application, which a deployment never opens.
@@ -239,7 +283,9 @@ function Findings({ findings }: { findings: Api["AdviceFinding"][] }) {
   );
 }
 
-function Advice({ staged }: { staged: Staged }) {
+function Advice({ staged, chosen }: { staged: Staged; chosen?: string }) {
+  const apps = useAll<App>(url("/v1/apps", { project: staged.project.id }));
+  const names = [...(apps.data ?? []), ...(staged.existing ? [staged.existing] : [])].map((it) => it.name);
   const { advice, settings, refusal } = staged;
   const remarks = [...staged.warnings, ...(settings?.changes ?? [])];
   return (
@@ -253,7 +299,7 @@ function Advice({ staged }: { staged: Staged }) {
             </p>
           ))}
         </div>
-        <ActionButton action={deploy(staged)} look="primary" />
+        {(apps.data || apps.error) && <ActionButton action={deploy(staged, { names, chosen })} look="primary" />}
       </div>
       {refusal && (
         <p class="notice bad">
@@ -348,7 +394,7 @@ export function Deploy({ appId }: { appId?: string }) {
         )
       )}
       {error && <Problem error={error} />}
-      {staged && <Advice staged={staged} />}
+      {staged && <Advice staged={staged} chosen={app.data?.name} />}
     </>
   );
 }

@@ -51,6 +51,8 @@ pub struct Database {
     pub storage_mib: u64,
     pub durability: Durability,
     pub network: Option<Reference>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_app: Option<super::LastApp>,
     /// DNS name by which the project's VMs reach the database.
     pub dns_name: String,
     /// The database's addresses in its network.

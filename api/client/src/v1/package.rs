@@ -181,6 +181,13 @@ pub enum AdviceSeverity {
 pub struct PackageDeploy {
     /// Name of a new or existing application in the package's project.
     pub name: String,
+    /// Refuses the deployment if an application of that name exists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create_only: bool,
+    /// Whether to use an existing share or database that has the name of one that would be created. With `false`,
+    /// the new one gets another name. When absent, such a deployment is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub take_over: Option<bool>,
     /// `mysql` or `postgres` to create a database, or the name of an existing one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,

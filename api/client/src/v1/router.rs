@@ -356,4 +356,16 @@ pub struct Share {
     /// The running VMs that have the share mounted. Lists omit them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vms: Vec<Reference>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_app: Option<LastApp>,
+}
+
+/// The application that uses a share or a database, or else the one that used it last. It may be deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LastApp {
+    pub id: String,
+    pub name: String,
+    /// A new application that gets the data inherits this rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
 }

@@ -51,6 +51,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
         created_at: owner.created_at,
         is_protected: false,
         trashed: None,
+        last_app: None,
     })
 }
 

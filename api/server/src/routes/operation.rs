@@ -16,7 +16,7 @@ use crate::{
     call::{Answer, Call},
     operations::{self, Prefer, files, workflow},
     page::{ByProject, Filter},
-    routes::resource::database::import::check_password,
+    routes::resource::{app::deploy::check_claims, database::import::check_password},
     v1::{self, Problem},
     view::operation as view,
 };
@@ -75,6 +75,9 @@ pub(crate) async fn start_operation(
         operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
         if let Request::DumpImport(import) = &request {
             check_password(&call, &import.into)?;
+        }
+        if let (Request::Push(push), Some(project)) = (&request, work.project) {
+            check_claims(&call.state, project, push).map_err(scp_workflow::Error::from)?;
         }
         if let (Some(project), size_bytes @ 1..) =
             (work.project, output_bytes.max(query.size_bytes.unwrap_or(0)))

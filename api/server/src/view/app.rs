@@ -114,9 +114,22 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
 }
 
 pub(crate) fn staff_only(state: &State, site: &Site) -> Option<v1::StaffOnly> {
-    (!site.access.is_public()).then(|| v1::StaffOnly {
-        groups: Some(crate::staff::rule::group_texts(state, &site.access)),
-        networks: Some(site.access.networks.iter().map(ToString::to_string).collect()),
+    access_rule(state, &site.access)
+}
+
+fn access_rule(state: &State, access: &scp_model::staff::AccessRule) -> Option<v1::StaffOnly> {
+    (!access.is_public()).then(|| v1::StaffOnly {
+        groups: Some(crate::staff::rule::group_texts(state, access)),
+        networks: Some(access.networks.iter().map(ToString::to_string).collect()),
+    })
+}
+
+pub(crate) fn last_app(state: &State, data: &scp_model::resource::Resource) -> Option<v1::LastApp> {
+    let app = state.last_app_of(data)?;
+    Some(v1::LastApp {
+        id: app.id.to_string(),
+        name: app.name.to_string(),
+        staff_only: access_rule(state, &app.access),
     })
 }
 

@@ -51,7 +51,7 @@ use scp_state::State;
 
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, app_settings_at, staff_only, task},
+    app::{app, app_settings, app_settings_at, last_app, staff_only, task},
     app_service::{app_services, instance_of_services},
     drain::drain_preview,
     event::event,

@@ -34,12 +34,13 @@ use serde::{Deserialize, Serialize};
 
 use self::persistence::{FileAccess, Persistence};
 use crate::{
-    Epoch, ImageId, Name, ResourceId, Since,
+    Epoch, ImageId, Kind, Name, ResourceId, ResourceKey, Since,
     database::Engine,
     region::Region,
     root::{Recipe, RootSpec, Software},
     sandbox::Power,
     site::Site,
+    staff::AccessRule,
 };
 
 /// Port on which a web process listens in its sandbox: the value of `PORT`.
@@ -89,6 +90,14 @@ impl App {
     }
 }
 
+/// The application that used a share or a database last. The record outlives the application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastApp {
+    pub id: ResourceId,
+    pub name: Name,
+    pub access: AccessRule,
+}
+
 /// The contents and settings of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
@@ -135,6 +144,14 @@ impl Template {
     /// The shares that the instances use. A share may occur more than once.
     pub fn shares(&self) -> impl Iterator<Item = ResourceId> {
         self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))
+    }
+
+    /// Whether the instances use this database or share.
+    pub fn uses(&self, key: ResourceKey) -> bool {
+        match key.kind {
+            Kind::Database => self.databases.values().any(|binding| binding.database == key.id),
+            _ => self.shares().any(|share| share == key.id),
+        }
     }
 
     /// The share whose file system the instances use directly, if any. They must run on the node that serves it.

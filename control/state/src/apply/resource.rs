@@ -203,6 +203,7 @@ impl Change<'_> {
             created_at,
             is_protected: false,
             trashed: None,
+            last_app: None,
         };
         let key = resource.key();
         self.state
@@ -229,6 +230,7 @@ impl Change<'_> {
 
     /// Replaces the resource's spec with one that has already been checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
+        self.state.record_last_app(key);
         let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
         let class = before
             .and_then(|_| self.state.dependent_image(key.id))
@@ -326,6 +328,7 @@ impl Change<'_> {
     /// Removes the resource and its parts, such as a network's subnets.
     pub(super) fn drop_resource(&mut self, key: ResourceKey) {
         self.state.note_deletion(Subject::Resource(key));
+        self.state.record_last_app(key);
         let parts: Vec<ResourceKey> =
             self.state.users_of(key).filter(|user| is_part(user)).map(Resource::key).collect();
         parts.into_iter().for_each(|part| self.drop_resource(part));

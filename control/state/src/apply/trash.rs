@@ -225,6 +225,7 @@ impl Change<'_> {
 
     fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
         self.state.note_deletion(Subject::Resource(key));
+        self.state.record_last_app(key);
         let mut entry =
             (**self.state.resources.get(&key).expect("a resource that is deleted is known")).clone();
         let project = entry.project.expect("kinds with a trash belong to projects");

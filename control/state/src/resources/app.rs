@@ -76,14 +76,10 @@ pub(super) fn takes(app: &App) -> Resources {
 
 /// The application whose live release still needs a database or share that its next release will not need.
 pub(super) fn live_user_of(state: &State, key: ResourceKey) -> Option<String> {
-    let uses = |it: &Template| match key.kind {
-        Kind::Database => it.databases.values().any(|binding| binding.database == key.id),
-        _ => it.shares().any(|share| share == key.id),
-    };
     let mut running = state.apps().filter(|app| app.spec.power == Power::Running);
     running.find_map(|app| {
         let live = app.status.live?;
-        uses(&app.status.releases.get(&live)?.template)
+        app.status.releases.get(&live)?.template.uses(key)
             .then(|| format!("app {}, until release {live} is replaced", app.resource.name))
     })
 }

@@ -98,6 +98,7 @@ export const texts = {
     "Un intruso podría eliminarlo",
     "Ένας εισβολέας μπορεί να τον διαγράψει",
   ],
+  "Ask": ["Perguntar", "Preguntar", "Να γίνει ερώτηση"],
   "Backing up": ["A copiar", "Copiando", "Λήψη αντιγράφων"],
   "Backup target": ["Destino de cópias", "Destino de copias", "Προορισμός αντιγράφων"],
   "Backup targets": ["Destinos de cópias", "Destinos de copias", "Προορισμοί αντιγράφων"],
@@ -197,8 +198,10 @@ export const texts = {
   ],
   "Host key": ["Chave do anfitrião", "Clave del host", "Κλειδί διακομιστή"],
   "Hours between backups": ["Horas entre cópias", "Horas entre copias", "Ώρες μεταξύ αντιγράφων"],
+  "If a share or database of this name exists": ["Se existir uma partilha ou base de dados com este nome", "Si existe un recurso compartido o una base de datos con este nombre", "Αν υπάρχει κοινόχρηστος χώρος ή βάση δεδομένων με αυτό το όνομα"],
   "Import a dump": ["Importar um dump", "Importar un volcado", "Εισαγωγή dump"],
   "Import and export": ["Importar e exportar", "Importar y exportar", "Εισαγωγή και εξαγωγή"],
+  "It keeps its data, its routes and its access rule.": ["Mantém os seus dados, as suas rotas e a sua regra de acesso.", "Conserva sus datos, sus rutas y su regla de acceso.", "Διατηρεί τα δεδομένα, τις διαδρομές και τον κανόνα πρόσβασής της."],
   "It needs a treaty that allows backups, and must offer space for them.": [
     "Precisa de um acordo que permita cópias e tem de disponibilizar espaço para elas.",
     "Necesita un convenio que permita copias y debe ofrecer espacio para ellas.",
@@ -226,6 +229,7 @@ export const texts = {
     "Τελευταίο αντίγραφο σε προορισμό",
   ],
   "Last run": ["Última execução", "Última ejecución", "Τελευταία εκτέλεση"],
+  "Leave it, and start empty": ["Deixá-la como está e começar sem dados", "Dejarlo como está y empezar sin datos", "Να μείνει ως έχει, και έναρξη χωρίς δεδομένα"],
   "Locked against deletion": [
     "Bloqueado contra eliminação",
     "Bloqueado contra la eliminación",
@@ -314,6 +318,7 @@ export const texts = {
   ],
   Restarting: ["A reiniciar", "Reiniciando", "Σε επανεκκίνηση"],
   Restarts: ["Reinícios", "Reinicios", "Επανεκκινήσεις"],
+  "Replace the code of the existing application of this name": ["Substituir o código da aplicação existente com este nome", "Sustituir el código de la aplicación existente con este nombre", "Αντικατάσταση του κώδικα της υπάρχουσας εφαρμογής με αυτό το όνομα"],
   "Restore a file, a service, or something that was deleted.": [
     "Restaure um ficheiro, um serviço ou algo que foi eliminado.",
     "Restaure un archivo, un servicio o algo que se eliminó.",
@@ -352,6 +357,7 @@ export const texts = {
   "Show the password": ["Mostrar a palavra-passe", "Mostrar la contraseña", "Εμφάνιση κωδικού"],
   "Staff only": ["Só funcionários", "Solo el personal", "Μόνο το προσωπικό"],
   Succeeded: ["Concluído", "Completado", "Ολοκληρώθηκε"],
+  "Take over its data": ["Assumir os seus dados", "Adoptar sus datos", "Ανάληψη των δεδομένων του"],
   "Task {number}": ["Tarefa {number}", "Tarea {number}", "Εργασία {number}"],
   Tasks: ["Tarefas", "Tareas", "Εργασίες"],
   "Test the restore": ["Testar o restauro", "Probar la restauración", "Δοκιμή επαναφοράς"],

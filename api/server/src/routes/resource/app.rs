@@ -3,7 +3,7 @@
 pub(super) mod access;
 pub(super) mod capacity;
 pub(super) mod catalog;
-pub(super) mod deploy;
+pub(crate) mod deploy;
 pub(super) mod package;
 mod region;
 pub(crate) mod revert;

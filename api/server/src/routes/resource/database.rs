@@ -199,6 +199,7 @@ impl Served for Database {
                 Durability::Local => v1::Durability::Local,
             },
             network: self.network.map(|network| reference(state, Kind::Network, network)),
+            last_app: crate::view::last_app(state, resource),
             dns_name: state.database_name(resource),
             addresses: self.addresses.iter().map(ToString::to_string).collect(),
             port: self.engine.port(),

@@ -23,7 +23,7 @@ use crate::{
     invalid::{Invalid, Unusable},
     operations::{download::renewing, restore::volume::holder_of},
     v1::{self, NewResource, Problem},
-    view::{encryption, node_reference},
+    view::{encryption, last_app, node_reference},
 };
 
 impl Served for Volume {
@@ -194,6 +194,7 @@ fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
         dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
         apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
         vms: Vec::new(),
+        last_app: last_app(state, resource),
     }
 }
 

@@ -6,7 +6,7 @@ use scp_package::{
     Instances,
     push::{Owner, bounds},
 };
-use scp_workflow::push::{bind, create_shares};
+use scp_workflow::push::{bind, create_shares, share_owner};
 
 use super::{
     super::{
@@ -223,7 +223,7 @@ fn directory(path: &str) -> &str {
 /// Returns all mounts of the application, including the new one.
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
-    let (owner, mut mounts) = (owner(&found), found.spec.mounts.clone());
+    let mut mounts = found.spec.mounts.clone();
     if found.spec.release.is_some()
         && found.spec.persistent_share.is_none()
         && !mounts.iter().any(|it| it.path == path)
@@ -240,6 +240,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
             mounts.push(AppMount { path, share, directory });
         }
         None => {
+            let owner = share_owner(&found, app).await?;
             let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
             create_shares(&owner, own.iter().map(|it| it.share.clone()).collect(), None, app).await?;
             mounts.extend(own);

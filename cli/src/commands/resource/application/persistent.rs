@@ -7,7 +7,7 @@ use std::{
 
 use scp_client::v1::AppChange;
 use scp_model::app::persistence::{CHANGES_FILE, DIRECTORY, FileChange};
-use scp_package::push::{Owner, persistent_share_mib};
+use scp_package::push::persistent_share_mib;
 
 use super::{
     super::show,
@@ -237,7 +237,7 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
                  as with any release. Continue?"
             );
             terminal::confirm(&question, args.yes)?;
-            let owner = Owner::new(name, Some(&found), None, &it.program);
+            let owner = scp_workflow::push::share_owner(&found, app).await?;
             let size_mib = args.share_size.unwrap_or(persistent_share_mib(&it.program, 0, 0));
             scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
                 .await?;

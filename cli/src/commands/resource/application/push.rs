@@ -17,7 +17,7 @@ use scp_package::{
 };
 use scp_workflow::{
     dump::Dump,
-    push::{AppPush, PushDatabase, Pushed, check_capacity, check_routes},
+    push::{AppPush, PushDatabase, Pushed, asks_for_take_over, check_capacity, check_routes},
 };
 
 use super::{
@@ -31,7 +31,7 @@ use crate::{
     error::{CliError, Result},
     files,
     output::{bytes, count},
-    quantity,
+    quantity, terminal,
 };
 
 /// Smallest upload that gets a progress bar. A smaller one ends before the bar could be read.
@@ -127,6 +127,8 @@ pub struct Args {
     #[arg(long)]
     network: Option<String>,
     #[command(flatten)]
+    namesakes: NamesakeOptions,
+    #[command(flatten)]
     merge: MergeOptions,
     /// Do not wait for the rollout; a new database and its import are still waited for
     #[arg(long)]
@@ -138,6 +140,13 @@ pub struct MergeOptions {
     /// Which version wins of a file that both the package and a persistent application have changed; the other is saved
     #[arg(long, value_name = "CHOICE", value_parser = Conflicts::ALL.map(Conflicts::word))]
     pub conflicts: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct NamesakeOptions {
+    /// Use a share or database that already has the name of a new one; with false, the new one gets another name [default: ask]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub take_over: Option<bool>,
 }
 
 pub fn instances(text: &str) -> std::result::Result<Instances, &'static str> {
@@ -280,7 +289,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)
     };
-    let push = AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) };
+    let take_over = args.namesakes.take_over;
+    let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
     let pushed = submit(push, package.path(), app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
     report(&pushed, app).await
@@ -317,6 +327,17 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
 /// Submits the push with its package. Returns the application with `next_release` set to the new release, although that may be
 /// live or have failed by now.
 pub async fn submit(push: AppPush, package: &Path, app: &App) -> Result<Application> {
+    match submit_once(push.clone(), package, app).await {
+        Err(refusal) if asks_for_take_over(&refusal) && terminal::is_there() => {
+            let question = format!("{}. Should {} take over that data?", refusal.what, push.name);
+            terminal::confirm(&question, false).map_err(|_| refusal)?;
+            submit_once(AppPush { take_over: Some(true), ..push }, package, app).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn submit_once(push: AppPush, package: &Path, app: &App) -> Result<Application> {
     let about = v1::PackageUpload { name: push.name.clone(), project: push.project.clone(), runtime: false };
     // The package is uploaded last: the city deletes an unused one after an hour, and a large dump can take longer.
     let add_package = async |request: &mut scp_workflow::Request| {

@@ -65,6 +65,8 @@ pub struct Target {
     #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
     share_size: Option<u64>,
     #[command(flatten)]
+    namesakes: push::NamesakeOptions,
+    #[command(flatten)]
     merge: push::MergeOptions,
     #[command(flatten)]
     staff: StaffOptions,
@@ -331,7 +333,8 @@ impl Target {
             cron,
             ..AppChange::default()
         };
-        let request = AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) };
+        let take_over = self.namesakes.take_over;
+        let request = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
         let changed = push::submit(request, package, app).await?;
         let pushed = rollout::follow(changed, app).await?;
         push::report(&pushed, app).await

@@ -9,19 +9,21 @@ use scp_model::{
     app::{App, INSTANCES_MAX},
     database::Database,
     image::Visibility,
+    volume::Volume,
 };
 use scp_package::{
     Instances, Settings, SharedDirectory,
     push::{NEEDS_PERSISTENCE, Owner, Plan, WantedDatabase},
 };
+use scp_state::State;
 use scp_workflow::{
     Request,
     dump::Dump,
-    push::{AppPush, PushDatabase},
+    push::{AppPush, ProjectData, PushDatabase, Undecided},
 };
 
 use super::{
-    super::shown_as,
+    super::{Served, shown_as},
     capacity, package,
     stage::{self, Staged, find},
 };
@@ -99,6 +101,9 @@ async fn plan(
 ) -> Result<(AppPush, File), Problem> {
     let (project, name) = (staged.project, body.name.as_str());
     let existing = find::<App>(&call.state, project, name);
+    if body.create_only && existing.is_some() {
+        return Err(Problem::invalid_field("name", format!("the application {name} exists already")));
+    }
     let before = existing.as_ref().map(|it| &it.spec);
     let (mut plan, packed) = pack(call, staged, flags, before.cloned(), body.packaged_dump.clone()).await?;
     plan.select_version(before, &view::app_settings(&call.state))
@@ -129,7 +134,24 @@ async fn plan(
         staff_only: body.staff_only.clone(),
         ..plan.into_change(&owner, before)
     };
-    Ok((AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, packed))
+    let take_over = body.take_over;
+    let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
+    check_claims(&call.state, project, &push).map_err(|undecided| match undecided {
+        Undecided::TakeOver(why) => Problem::invalid_field("take_over", why),
+        Undecided::AccessRule(why) => Problem::invalid_field("staff_only", why),
+    })?;
+    Ok((push, packed))
+}
+
+/// Finds out before a push starts whether it needs a decision of its user.
+pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<(), Undecided> {
+    let data = ProjectData::new(&all_of::<Volume>(state, project), &all_of::<Database>(state, project));
+    push.claim(find::<App>(state, project, &push.name).as_ref(), &data).map(drop)
+}
+
+fn all_of<T: Served>(state: &State, project: ProjectId) -> Vec<v1::Resource<T::View>> {
+    let own = state.resources_of(T::KIND).filter(|resource| resource.project == Some(project));
+    own.filter_map(|resource| shown_as::<T>(state, resource)).collect()
 }
 
 fn application(call: &Call, project: ProjectId, name: &str) -> Answer {

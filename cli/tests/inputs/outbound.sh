@@ -45,7 +45,7 @@ push_mailer() {
     mkdir -p mailer && date +%N >mailer/version
     echo '<?php echo mail($_GET["to"], "Hi", "letter to $_GET[to]", "From: Shop <shop@example.org>") ? "accepted" : "refused";' >mailer/index.php
     echo 'build = "curl -s http://10.77.0.11:8099/file >built.html; env >>built.html"' >mailer/scp.toml
-    scpctl app push mailer --instances 2 && soon scpctl app ca >apps-ca.pem
+    scpctl app push mailer --instances 2 --disposable && soon scpctl app ca >apps-ca.pem
 }
 built() { page "$1" https://mailer.apps.internal/built.html; }
 mail_to() { page accepted "https://mailer.apps.internal/?to=$1"; }

@@ -36,7 +36,8 @@ pub(super) fn is_persistent(input: &Input<'_>, settings: &Settings, findings: &F
 
 fn pushes_persistent(input: &Input<'_>, settings: &Settings) -> bool {
     let can_write = settings.runtime != Some(Runtime::Static.into()) || settings.command.is_some();
-    can_write && input.stated.instances.is_none() && input.stated.shared.is_none()
+    let is_image = settings.runtime.as_ref().is_some_and(|choice| choice.runtime == Runtime::Oci);
+    can_write && !input.stated.declares_disposable(is_image)
 }
 
 pub(super) fn conclude(

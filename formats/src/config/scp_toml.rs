@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{Error, Result};
 
-const KEYS: [&str; 25] = [
+const KEYS: [&str; 26] = [
     "name",
     "runtime",
     "packages",
@@ -22,6 +22,7 @@ const KEYS: [&str; 25] = [
     "build",
     "release",
     "instances",
+    "disposable",
     "memory",
     "vcpus",
     "env",
@@ -92,6 +93,7 @@ fn read_key(node: &Node<'_>, settings: &mut Settings) -> Result<()> {
         "build" => settings.build = Some(node.command()?),
         "release" => settings.release = Some(node.command()?),
         "instances" => settings.instances = Some(instances(node)?),
+        "disposable" => settings.disposable = Some(node.parse(values::boolean)?),
         "memory" => settings.memory_mib = Some(node.parse(values::size_mib)?),
         "vcpus" => settings.vcpus = Some(node.parse(values::positive)?.into()),
         "env" => settings.env = node.map(values::env_name, values::free_text)?,
@@ -342,6 +344,7 @@ impl Settings {
             ("build", text(self.build.as_ref())),
             ("release", text(self.release.as_ref())),
             ("instances", self.instances.map(instances)),
+            ("disposable", self.disposable.map(Value::from)),
             ("memory", size(self.memory_mib)),
             ("vcpus", self.vcpus.map(|vcpus| i64::try_from(vcpus).unwrap_or(i64::MAX).into())),
             ("env", map(&self.env)),

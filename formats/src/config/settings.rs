@@ -24,6 +24,8 @@ pub struct Settings {
     pub build: Option<String>,
     pub release: Option<String>,
     pub instances: Option<Instances>,
+    /// A new application keeps only the files in its shared directories.
+    pub disposable: Option<bool>,
     pub memory_mib: Option<u64>,
     pub vcpus: Option<u64>,
     pub env: BTreeMap<String, String>,
@@ -114,6 +116,7 @@ impl Settings {
             build: self.build.or(lower.build),
             release: self.release.or(lower.release),
             instances: self.instances.or(lower.instances),
+            disposable: self.disposable.or(lower.disposable),
             memory_mib: self.memory_mib.or(lower.memory_mib),
             vcpus: self.vcpus.or(lower.vcpus),
             env: merged(self.env, lower.env),
@@ -136,6 +139,14 @@ impl Settings {
             compose: if self.compose == ComposeOptions::default() { lower.compose } else { self.compose },
             staff_only: self.staff_only.or(lower.staff_only),
         }
+    }
+
+    /// Whether these stated settings give up the files that a new application writes outside its shared
+    /// directories. An image with several instances does so too: its files have owners, which a share keeps
+    /// only for one instance.
+    pub(crate) fn declares_disposable(&self, is_image: bool) -> bool {
+        let has_several_instances = self.instances.is_some_and(|instances| instances.max > 1);
+        self.disposable == Some(true) || self.shared.is_some() || is_image && has_several_instances
     }
 
     /// Copies the specified settings into `program`. A build command sets `needs_build`, which this function never clears.

@@ -162,6 +162,7 @@ fn finding(it: &Observation) -> Finding {
 fn check_settings(stated: &Settings) -> Result<()> {
     let others = [
         ("instances", stated.instances.is_some_and(|it| it.max > 1)),
+        ("disposable", stated.disposable == Some(true)),
         ("databases", stated.databases.is_some()),
         ("overlay", !stated.overlays.is_empty()),
     ];

@@ -99,6 +99,9 @@ impl Plan {
                 ));
             }
             settings.shared = stated.shared;
+            if prepared.stated.disposable == Some(true) {
+                changes.push("it stays persistent. To change that: scpctl app mode NAME disposable".into());
+            }
         }
         let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());
         let (findings, requirement) = (found.findings, found.requirement);
@@ -168,8 +171,8 @@ impl Plan {
         let settings = &self.settings;
         let is_persistent = self.is_newly_persistent();
         let has_share = is_persistent || settings.shared.iter().flatten().any(|it| it.share.is_none());
-        let instances =
-            if is_persistent { 1 } else { bounds(settings.instances).1.unwrap_or(Scale::default().max) };
+        let default_instances = if is_persistent { 1 } else { Scale::default().max };
+        let instances = bounds(settings.instances).1.unwrap_or(default_instances);
         v1::CapacityQuery {
             share_mib: if has_share { self.share_size_mib().unwrap_or(SHARE_SIZE_MIB) } else { 0 },
             instances: instances.into(),

@@ -20,24 +20,26 @@ pub enum Mode {
     Disposable,
     /// The application is persistent already.
     Persistent,
-    /// The application is new, and gets a share of this size unless another is stated.
+    /// The application becomes persistent, and gets a share of this size unless another is stated.
     NewPersistent { share_mib: u64 },
 }
 
 impl Mode {
-    /// Chooses the mode. A new application is persistent, unless it is static, or its instances or shared
-    /// directories are stated.
+    /// Chooses the mode. An application that can write becomes persistent, unless it is declared disposable.
+    /// An existing one keeps its mode; a static site has none until it gets code that can write.
     pub(super) fn of(prepared: &Prepared, program: &v1::AppProgram, before: Option<&v1::App>) -> Self {
         let (stated, package) = (&prepared.stated, &prepared.package);
-        match before {
-            Some(before) if before.persistent_share.is_some() => Self::Persistent,
-            None if stated.instances.is_none() && stated.shared.is_none() && can_write(program) => {
-                let share_mib =
-                    persistent_share_mib(program, package.size_bytes(), package.file_count() as u64);
-                Self::NewPersistent { share_mib }
-            }
-            Some(_) | None => Self::Disposable,
+        if before.is_some_and(|app| app.persistent_share.is_some()) {
+            return Self::Persistent;
         }
+
+        let is_disposable = before.is_some_and(|app| can_write(&app.program) || !app.mounts.is_empty());
+        let is_image = program.runtime == Runtime::Oci.word();
+        if is_disposable || stated.declares_disposable(is_image) || !can_write(program) {
+            return Self::Disposable;
+        }
+        let share_mib = persistent_share_mib(program, package.size_bytes(), package.file_count() as u64);
+        Self::NewPersistent { share_mib }
     }
 }
 

@@ -100,12 +100,12 @@ warns() {
 }
 
 before() {
-    if scpctl app push site --name "$NAME" --instances 2 --db mysql --wait 2>&1 | tee refusal; then fail "it starts on PHP 8.2"; fi
+    if scpctl app push site --name "$NAME" --instances 2 --disposable --db mysql --wait 2>&1 | tee refusal; then fail "it starts on PHP 8.2"; fi
     grep -q 'undefined function get_magic_quotes_gpc' refusal || fail "the push does not show PHP's error"
     grep -q -- '--runtime php7.4' refusal || fail "the push does not suggest php7.4"
     passed "it does not start on PHP 8.2, and the push says why"
     scpctl app runtime add php7.4 --file php7.4.tar.zst
-    scpctl app push site --name "$NAME" --instances 2 --db mysql --runtime php7.4 --wait
+    scpctl app push site --name "$NAME" --instances 2 --disposable --db mysql --runtime php7.4 --wait
     warns app show "$NAME"
     warns status
     passed "it is pushed with php7.4, and app show and status warn"

@@ -60,7 +60,7 @@ has_session() {
 }
 
 before() {
-    scpctl app push examples.war --instances 2 --name "$NAME" --wait
+    scpctl app push examples.war --instances 2 --disposable --name "$NAME" --wait
     passed "it is pushed"
     locate
     find_instances /index.html

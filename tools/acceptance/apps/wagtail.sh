@@ -69,7 +69,7 @@ has_front_page() {
 before() {
     local domain
     domain=$(scpctl app settings -o json | jq -er .domain)
-    scpctl app push site --name "$NAME" --instances 2 --db postgres --env DJANGO_SETTINGS_MODULE=town.settings.production \
+    scpctl app push site --name "$NAME" --instances 2 --disposable --db postgres --env DJANGO_SETTINGS_MODULE=town.settings.production \
         --env "SECRET_KEY=$(</proc/sys/kernel/random/uuid)" --env "SITE_HOST=$NAME.$domain" --wait --timeout 900
     passed "it is pushed, built and migrated"
     scpctl app run "$NAME" -- env "DJANGO_SUPERUSER_PASSWORD=$PASSWORD" \

@@ -106,7 +106,7 @@ set_up() {
 
 before() {
     write_config
-    scpctl app push site --name "$NAME" --instances 2 --db mysql --wait
+    scpctl app push site --name "$NAME" --instances 2 --disposable --db mysql --wait
     passed "it is pushed"
     locate
     find_instances $STATIC_FILE

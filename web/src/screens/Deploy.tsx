@@ -244,7 +244,6 @@ const deploy = (staged: Staged, existing: Existing) =>
         runtime: it.runtime || undefined,
         command: it.command || undefined,
         shared: changedShared(staged, it.shared),
-        persistent: true,
         conflicts: it.conflicts || undefined,
         compose: isCompose(staged) ? composeRequest(staged, it) : undefined,
         env: { ...staged.source.env, ...registryVariables(it), ...readPairs(it.env) },

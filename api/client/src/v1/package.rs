@@ -220,10 +220,9 @@ pub struct PackageDeploy {
     /// Directories that all instances share; an empty list for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Vec<String>>,
-    /// A new application is persistent as with `scpctl app push`: unless it is static, or instances or shared directories
-    /// are stated.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub persistent: bool,
+    /// With `false`, a new application keeps only the files in its shared directories, as it does with `shared`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub persistent: Option<bool>,
     /// For files that the package and a persistent application have both changed: `refuse`, `package` or `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,

@@ -70,9 +70,12 @@ pub struct Args {
     /// The web process, which must listen on 0.0.0.0:$PORT [default: detected]
     #[arg(long, short)]
     command: Option<String>,
-    /// Number of instances, or a range to scale by load; a new application then keeps only its shared directories
+    /// Number of instances, or a range to scale by load
     #[arg(long, short, value_name = "N|MIN-MAX", value_parser = instances)]
     instances: Option<Instances>,
+    /// A new application keeps only the files in its shared directories, and its releases overlap
+    #[arg(long)]
+    disposable: bool,
     /// Memory of each instance, or of each service that states no limit
     #[arg(long, short, value_name = "SIZE", value_parser = quantity::mib)]
     memory: Option<u64>,
@@ -174,6 +177,7 @@ impl Args {
             command: self.command.clone(),
             staff_only: self.staff.change(),
             instances: self.instances,
+            disposable: self.disposable.then_some(true),
             memory_mib: self.memory,
             vcpus: self.vcpus,
             env: self.env.iter().cloned().collect(),
@@ -299,7 +303,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 /// Settles whether the application is persistent, depending on what the city supports, and prints which files
 /// will be kept.
 fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &App) -> Plan {
-    let (name, share) = (owner.name, owner.own_share());
+    let name = owner.name;
     let mounts = plan.mounts(owner, before);
     for gone in
         before.iter().flat_map(|it| &it.mounts).filter(|old| mounts.iter().all(|it| it.path != old.path))
@@ -318,9 +322,10 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
         plan.changes.iter().for_each(|line| app.out.talk(format!("warning: {line}")));
         return plan;
     }
-    app.out.talk(format!(
-        "  persistent: it runs as one instance, and all that it writes is kept on the share {share}"
-    ));
+    app.out.talk(match plan.settings.instances.is_some_and(|instances| instances.max > 1) {
+        true => "  persistent: all that it writes is kept on its share, and a release restarts all instances at once",
+        false => "  persistent: it runs as one instance, and all that it writes is kept on its share",
+    });
     plan
 }
 

@@ -43,7 +43,7 @@ pub struct Shop {
 
 pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     super::found(city, timeline)?;
-    let mut shop = Shop::open_with(city, timeline, &["--instances", "2"])?;
+    let mut shop = Shop::open_with(city, timeline, &["--instances", "2", "--disposable"])?;
     shop.deploy(city, timeline)?;
     let server = shop.gather(city, timeline, |_| Ok(()))?;
     shop.prepare_for_loss()?;

@@ -39,7 +39,7 @@ configure() {
 
 deploy() {
     cp -r "$HERE/site" .
-    scpctl app push site --name portal --instances 2
+    scpctl app push site --name portal --instances 2 --disposable
     scpctl app push site --name register --staff-group Clerks
 }
 

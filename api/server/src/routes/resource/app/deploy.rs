@@ -112,8 +112,7 @@ async fn plan(
     if plan.is_composed() && before.is_none() && !capacity::has_persistence(&call.state) {
         return Err(Problem::new(Code::NoRoom, NEEDS_PERSISTENCE).remedy("See the servers: scpctl status"));
     }
-    let is_allowed = body.persistent && capacity::has_persistence(&call.state);
-    let plan = if is_allowed { plan } else { plan.without_new_persistence() };
+    let plan = if capacity::has_persistence(&call.state) { plan } else { plan.without_new_persistence() };
     let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
     let missing = wanted.iter().filter(|it| find::<Database>(&call.state, project, &it.name).is_none());
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
@@ -220,6 +219,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         runtime,
         command: body.command.clone(),
         instances,
+        disposable: (body.persistent == Some(false)).then_some(true),
         memory_mib: body.memory_mib,
         vcpus: body.vcpus,
         env: body.env.clone(),

@@ -193,6 +193,12 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
         }
         "app" => {
             let mut restored = client.get_resource::<v1::App>(id, None).await?;
+            if entry.lost_database {
+                app.out.talk(format!(
+                    "warning: its database was deleted for good. To give it another: scpctl app bind {} DATABASE",
+                    restored.name
+                ));
+            }
             if app.global.wait {
                 restored = resource::application::rollout::follow(restored, app).await?;
             }

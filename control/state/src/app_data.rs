@@ -1,9 +1,9 @@
 //! Which application a share or database belongs to, also after that application is gone.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
-    Kind, Level, ResourceKey,
+    Kind, Level, ResourceId, ResourceKey,
     app::{LastApp, Template},
     resource::Resource,
 };
@@ -31,6 +31,18 @@ impl State {
                 .min_by_key(is_public)
         };
         user.map(last_app).or_else(|| data.last_app.as_deref().cloned()).or_else(|| earlier_user().map(last_app))
+    }
+
+    /// The databases of an application in the trash that were deleted for good, and that its restore unbinds.
+    pub fn lost_databases(&self, entry: &Resource) -> BTreeSet<ResourceId> {
+        let app = self.app(entry.id).filter(|_| entry.spec.kind() == Kind::App && self.level >= Level::FIFTH);
+        let templates = app.into_iter().flat_map(|app| app.active_templates().chain([&app.spec.template]));
+        let bound = templates.flat_map(|template| template.databases.values()).map(|binding| binding.database);
+        let is_lost = |id: &ResourceId| {
+            let database = self.resources.get(&ResourceKey { kind: Kind::Database, id: *id });
+            database.is_none_or(|database| database.project != entry.project)
+        };
+        bound.filter(is_lost).collect()
     }
 
     /// Records in an application's shares and databases whose data they hold. Called before a resource

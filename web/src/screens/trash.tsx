@@ -23,6 +23,7 @@ function actions(entry: Entry) {
   return [
     action(t("Restore"), () => ({
       title: `${t("Restore")}: ${entry.name}`,
+      intro: entry.lost_database && t("It returns without its database, which was deleted permanently."),
       fields: { name: nameField(entry.name) },
       command: ({ name }) => on("trash restore", byId, name !== entry.name && option("--name", name)),
       async run({ name }) {

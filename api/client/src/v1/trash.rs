@@ -19,6 +19,9 @@ pub struct TrashEntry {
     /// The further volumes that a VM had. A restore attaches those that were neither purged nor put to another use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Reference>,
+    /// Whether an application returns without a database, because that was deleted for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost_database: bool,
     /// The entry's former addresses, floating IPs first. They are not reserved.
     pub addresses: Vec<String>,
     pub deleted_at: Time,

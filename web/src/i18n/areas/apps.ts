@@ -212,6 +212,7 @@ export const texts = {
     "Sustituye a una base de datos conectada del mismo motor, cuyos datos se conservan.",
     "Αντικαθιστά μια συνδεδεμένη βάση της ίδιας μηχανής, της οποίας τα δεδομένα παραμένουν.",
   ],
+  "It returns without its database, which was deleted permanently.": ["Regressa sem a sua base de dados, que foi eliminada definitivamente.", "Vuelve sin su base de datos, que se eliminó definitivamente.", "Επιστρέφει χωρίς τη βάση δεδομένων της, που διαγράφηκε οριστικά."],
   "Its backups are deleted in all targets, with those of its deleted databases and shares.": [
     "As suas cópias são eliminadas em todos os destinos, com as das suas bases de dados e partilhas eliminadas.",
     "Sus copias se eliminan en todos los destinos, junto con las de sus bases de datos y recursos compartidos eliminados.",

@@ -361,7 +361,9 @@ pub async fn create_shares(
         let existing = found(client.get_resource::<Volume>(name, project).await)?;
         match owner.share_step(name, existing.as_ref().map(|it| &it.spec), size_mib) {
             ShareStep::Create(order) => {
-                let made = client.create_resource::<Volume>(&order).await?;
+                let query = v1::CapacityQuery { project: owner.project.clone(), ..Default::default() };
+                let private = *name == owner.share && client.check_app_capacity(&query).await?.private_shares;
+                let made = client.create_resource::<Volume>(&v1::VolumeCreate { private, ..order }).await?;
                 host.say(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
                 warn_if_unplaceable::<Volume>(&made.id, host).await?;
                 created.push(made.id);

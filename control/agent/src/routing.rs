@@ -248,7 +248,7 @@ impl Builder<'_> {
                     Some(Backend { id, place, namespace, address, is_draining: false })
                 });
                 if let Some(((_, router), address)) =
-                    router.zip(share.address).filter(|_| port != APPEND_LOCK_PORT)
+                    router.zip(share.open_address()).filter(|_| port != APPEND_LOCK_PORT)
                 {
                     let address = (IpAddr::V4(address), port).into();
                     let namespace = Some(router.namespace());

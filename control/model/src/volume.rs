@@ -79,12 +79,22 @@ pub struct IoLimits {
     pub mib_per_s: u32,
 }
 
-/// Where VMs mount a share. Both fields are assigned in `apply`.
+/// Where VMs mount a share. The network and the address are assigned in `apply`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     /// Defaults to the project's own network.
     pub network: Option<ResourceId>,
     pub address: Option<Ipv4Addr>,
+    /// Only the applications that use the share reach it. Its address stays reserved.
+    #[serde(default, with = "Since::<5>")]
+    pub is_private: bool,
+}
+
+impl Share {
+    /// The address at which the guests of its network reach the share, unless it is private.
+    pub fn open_address(self) -> Option<Ipv4Addr> {
+        self.address.filter(|_| !self.is_private)
+    }
 }
 
 impl Volume {

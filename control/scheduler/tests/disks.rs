@@ -284,7 +284,7 @@ fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
     for name in ["n1", "n2"] {
         town.report(name, support([].into()));
     }
-    let share = Some(Share { network: None, address: None });
+    let share = Some(Share::default());
     town.add(id, "files", Spec::Volume(Volume { share, ..Volume::new(1000, 2) }));
     let [first, second, third] = [(); 3].map(|()| {
         settle(&mut town);
@@ -302,7 +302,7 @@ fn a_share_blocks_a_drain_until_another_node_can_serve_it() {
     town.rise_to(Level::FOURTH.0);
     let support = || vec![Report::AppSupport(AppSupport { serves_shares: true, ..Default::default() })];
     town.report("n1", support());
-    let share = Some(Share { network: None, address: None });
+    let share = Some(Share::default());
     town.add(id, "files", Spec::Volume(Volume { share, ..Volume::new(1000, 2) }));
     settle(&mut town);
     let staying = scp_scheduler::staying(&town.state, town.node("n1"));

@@ -212,8 +212,7 @@ const deploy = (staged: Staged, existing: Existing) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.source.title}`,
     intro:
-      existing.chosen &&
-      t("{name} exists already, and gets a new release under that name.", { name: existing.chosen }),
+      existing.chosen && t("{name} exists already, and gets a new release under that name.", { name: existing.chosen }),
     manual: "operating/applications",
     fields: deployFields(staged, existing),
     command: (it) => [

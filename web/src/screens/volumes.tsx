@@ -163,12 +163,27 @@ function salvage(volume: Volume): Offered[] {
   ];
 }
 
+function reach(volume: Volume) {
+  if (!volume.share) return undefined;
+  const isPrivate = !!volume.share.private;
+  const label = isPrivate ? t("Open to the network") : t("Close to the network");
+  return action(label, () => ({
+    title: `${label}: ${volume.name}`,
+    intro: isPrivate
+      ? t("Every VM and application in its network can then read and write all of its files.")
+      : t("Only the applications that use it can then reach it. VMs that have mounted it lose access."),
+    command: () => on(isPrivate ? "share open" : "share close", volume),
+    run: () => send("PATCH", pathOf(SHARES, volume), { private: !isPrivate } satisfies Api["VolumeChange"]),
+  }));
+}
+
 function actions(volume: Volume) {
   if (!may.change(volume)) return [];
   const place = volume.share ? SHARES : VOLUMES;
   return [
     attachment(volume),
     resizeVolume(volume),
+    reach(volume),
     action(t("Take a snapshot"), () => ({
       title: `${t("Take a snapshot")}: ${volume.name}`,
       intro: t("The snapshot becomes an image of the project."),
@@ -191,7 +206,7 @@ const Export = lazy(async () => (await import("./iscsi")).Iscsi);
 function Summary({ item }: { item: Volume }) {
   return (
     <>
-      {item.share && (
+      {item.share && !item.share.private && (
         <Command
           label={t("Mount it in a VM")}
           line={`mount -t nfs -o vers=4.1,hard,timeo=20,nosuid,nodev ${item.share.address ?? item.share.dns_name}:/ /mnt`}

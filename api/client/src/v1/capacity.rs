@@ -40,4 +40,7 @@ pub struct AppCapacity {
     /// The city can run persistent applications: all servers are upgraded, and one serves shares.
     #[serde(default)]
     pub persistent: bool,
+    /// The city can create private shares: all servers have release 0.5.
+    #[serde(default)]
+    pub private_shares: bool,
 }

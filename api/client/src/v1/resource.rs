@@ -435,6 +435,9 @@ pub struct VolumeCreate {
     /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
+    /// Only the applications that use the share reach it; VMs and other instances do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
     /// Id or name of the network in which VMs mount a share; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
@@ -479,6 +482,9 @@ pub struct VolumeChange {
     /// Turns the volume into a share permanently. Needs an operator, as reverting a share does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
+    /// Closes a share to the VMs and instances of its network, or opens it to all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<bool>,
     /// Encrypts the volume, one replica at a time, and copies the data of its image into it. This cannot be
     /// undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

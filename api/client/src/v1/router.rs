@@ -356,6 +356,9 @@ pub struct Share {
     /// The running VMs that have the share mounted. Lists omit them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vms: Vec<Reference>,
+    /// Only the applications that use the share reach it; VMs and other instances do not.
+    #[serde(default)]
+    pub private: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_app: Option<LastApp>,
 }

@@ -38,6 +38,16 @@ pub enum Command {
         #[arg(value_parser = quantity::disk)]
         size: quantity::Disk,
     },
+    /// Let all VMs and instances of its network read and write it
+    Open {
+        /// Name or id of the share
+        share: String,
+    },
+    /// Let only the applications that use it reach it
+    Close {
+        /// Name or id of the share
+        share: String,
+    },
     /// Take a snapshot of a share, as an image
     Snapshot {
         /// Name or id of the share
@@ -125,13 +135,18 @@ impl Shown for Share {
 /// The rows that `show` prints for a volume that is a share.
 pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 6] {
     let address = share.address.as_ref().unwrap_or(&share.dns_name);
+    let name = share.dns_name.rsplit_once(".share.").map_or("NAME", |(name, _)| name);
+    let in_vm = match share.private {
+        true => format!("not reachable. To let VMs mount it: scpctl share open {name}"),
+        false => format!("mount -t nfs -o {MOUNT_OPTIONS} {address}:/ /mnt"),
+    };
     [
         ("share served on", name_of(volume.written_on.as_ref())),
         ("apps", names(&share.apps)),
         ("mounted in VMs", names(&share.vms)),
         ("network", name_of(share.network.as_ref())),
         ("dns name", share.dns_name.clone()),
-        ("in a VM", format!("mount -t nfs -o {MOUNT_OPTIONS} {address}:/ /mnt")),
+        ("in a VM", in_vm),
     ]
 }
 
@@ -158,6 +173,8 @@ impl Command {
             Self::Any(Verb::Show { name: share })
             | Self::Protection(Protection::Protect { name: share } | Protection::Unprotect { name: share })
             | Self::Resize { share, .. }
+            | Self::Open { share }
+            | Self::Close { share }
             | Self::Snapshot { share, .. }
             | Self::Revert { share, .. } => std::slice::from_ref(share),
         }
@@ -177,6 +194,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 VolumeChange { size_mib: Some(size.mib_with_warning(app.out)), ..VolumeChange::default() };
             super::change::<Share>(app, share, &change).await?;
             volume::wait_until_served(app, share).await
+        }
+        Command::Open { share } | Command::Close { share } => {
+            let private = Some(matches!(command, Command::Close { .. }));
+            super::change::<Share>(app, share, &VolumeChange { private, ..VolumeChange::default() }).await
         }
         Command::Snapshot { share, name } => {
             app.out.data(&copies::snapshot(app, share, name).await?, image::show)

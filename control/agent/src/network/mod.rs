@@ -27,7 +27,7 @@ use scp_model::{
     op::Card,
     resource::{Of, Resource},
     vm::Vm,
-    volume::{NFS_PORT, Volume},
+    volume::{NFS_PORT, Share, Volume},
 };
 use scp_state::State;
 
@@ -322,7 +322,7 @@ impl Builder<'_> {
             }
         }
         for (resource, volume) in state.users_of(key).filter_map(|it| Some((it, Volume::of(&it.spec)?))) {
-            let Some(address) = volume.share.and_then(|share| share.address).map(IpAddr::V4) else {
+            let Some(address) = volume.share.and_then(Share::open_address).map(IpAddr::V4) else {
                 continue;
             };
             let (first_port, last_port) = (NFS_PORT, NFS_PORT + 1);
@@ -367,7 +367,7 @@ impl Builder<'_> {
                 pairs,
                 has_any_mac: port.options.has_no_port_security,
             };
-            let policy = self.policy(port);
+            let policy = self.policy(resource.id, port);
             self.router.floating.extend(self.floating(resource.id, port));
             segment.here.push(LocalPort {
                 id: resource.id,
@@ -431,13 +431,13 @@ impl Builder<'_> {
     }
 
     /// Returns the index of the firewall policy that combines the rules of the port's security groups.
-    fn policy(&mut self, port: &Port) -> usize {
+    fn policy(&mut self, id: ResourceId, port: &Port) -> usize {
         let policy = if scp_mutant::on("groups-admit-everybody") {
             everybody()
         } else if scp_mutant::on("groups-admit-nobody") {
             Policy::default()
         } else {
-            self.state.policy_of(port)
+            self.state.policy_of(id, port)
         };
         let known = self.router.policies.iter().position(|known| *known == policy);
         known.unwrap_or_else(|| {

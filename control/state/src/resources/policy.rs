@@ -27,13 +27,23 @@ fn rules_by_id(group: &SecurityGroup, direction: RuleDirection) -> impl Iterator
 }
 
 impl State {
-    /// The combined policy of a port's security groups.
-    pub fn policy_of(&self, port: &Port) -> Policy {
+    /// The combined policy of the security groups of the port with this id.
+    pub fn policy_of(&self, id: ResourceId, port: &Port) -> Policy {
         if port.options.has_no_port_security {
             return Policy { rules: everything() };
         }
-        let groups = port.groups.iter().flat_map(|id| self.rules_of(*id));
-        Policy { rules: groups.collect() }
+        let ignored = self.ignored_group(id);
+        let groups = port.groups.iter().filter(|group| Some(**group) != ignored);
+        Policy { rules: groups.flat_map(|group| self.rules_of(*group)).collect() }
+    }
+
+    /// The project's default group, for the port of a staff-only application's instance. Its rules are written
+    /// for the whole project, and would let others go around the router's check. The port stays a member, so
+    /// the instance still reaches the project's VMs.
+    fn ignored_group(&self, port: ResourceId) -> Option<ResourceId> {
+        let app = self.app(self.derived.instance_ports.get(&port)?.app)?;
+        let default = self.find_resource(Kind::SecurityGroup, app.resource.project, "default")?;
+        (!app.spec.site.access.is_public()).then_some(default.id)
     }
 
     /// The connections that a port's security groups let its guest open. `None` allows all, as without any

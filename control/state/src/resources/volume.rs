@@ -129,6 +129,7 @@ const SHARE_MIB_MIN: u64 = 64;
 fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Share>, Rejection> {
     let before = draft.own::<Volume>();
     let Some(share) = before.and_then(|before| before.share).or(asked.share) else { return Ok(None) };
+    let share = Share { is_private: asked.share.unwrap_or(share).is_private, ..share };
     if asked.vm.is_some() {
         return Err(invalid(
             "vm",

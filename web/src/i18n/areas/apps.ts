@@ -98,7 +98,7 @@ export const texts = {
     "Un intruso podría eliminarlo",
     "Ένας εισβολέας μπορεί να τον διαγράψει",
   ],
-  "Ask": ["Perguntar", "Preguntar", "Να γίνει ερώτηση"],
+  Ask: ["Perguntar", "Preguntar", "Να γίνει ερώτηση"],
   "Backing up": ["A copiar", "Copiando", "Λήψη αντιγράφων"],
   "Backup target": ["Destino de cópias", "Destino de copias", "Προορισμός αντιγράφων"],
   "Backup targets": ["Destinos de cópias", "Destinos de copias", "Προορισμοί αντιγράφων"],
@@ -133,6 +133,7 @@ export const texts = {
     "Επιλέξτε ένα μόνο πακέτο. Το dump ζητείται στο επόμενο βήμα.",
   ],
   Command: ["Comando", "Comando", "Εντολή"],
+  "Close to the network": ["Fechar à rede", "Cerrar a la red", "Κλείσιμο προς το δίκτυο"],
   "Connect a database": ["Ligar uma base de dados", "Conectar una base de datos", "Σύνδεση βάσης δεδομένων"],
   "Cron jobs": ["Tarefas cron", "Tareas cron", "Εργασίες cron"],
   "Daily backups": ["Cópias diárias", "Copias diarias", "Ημερήσια αντίγραφα"],
@@ -175,6 +176,11 @@ export const texts = {
     "Vacío: todo el recurso compartido.",
     "Κενό: όλος ο κοινόχρηστος χώρος.",
   ],
+  "Every VM and application in its network can then read and write all of its files.": [
+    "Todas as VMs e aplicações da sua rede passam a poder ler e escrever todos os seus ficheiros.",
+    "Todas las VM y aplicaciones de su red podrán leer y escribir todos sus archivos.",
+    "Κάθε VM και εφαρμογή του δικτύου του θα μπορεί να διαβάζει και να γράφει όλα τα αρχεία του.",
+  ],
   "Every {time}": ["A cada {time}", "Cada {time}", "Κάθε {time}"],
   Everybody: ["Todos", "Todo el mundo", "Όλοι"],
   "Everything written after {time} is discarded, and remains only in the backups.": [
@@ -198,10 +204,18 @@ export const texts = {
   ],
   "Host key": ["Chave do anfitrião", "Clave del host", "Κλειδί διακομιστή"],
   "Hours between backups": ["Horas entre cópias", "Horas entre copias", "Ώρες μεταξύ αντιγράφων"],
-  "If a share or database of this name exists": ["Se existir uma partilha ou base de dados com este nome", "Si existe un recurso compartido o una base de datos con este nombre", "Αν υπάρχει κοινόχρηστος χώρος ή βάση δεδομένων με αυτό το όνομα"],
+  "If a share or database of this name exists": [
+    "Se existir uma partilha ou base de dados com este nome",
+    "Si existe un recurso compartido o una base de datos con este nombre",
+    "Αν υπάρχει κοινόχρηστος χώρος ή βάση δεδομένων με αυτό το όνομα",
+  ],
   "Import a dump": ["Importar um dump", "Importar un volcado", "Εισαγωγή dump"],
   "Import and export": ["Importar e exportar", "Importar y exportar", "Εισαγωγή και εξαγωγή"],
-  "It keeps its data, its routes and its access rule.": ["Mantém os seus dados, as suas rotas e a sua regra de acesso.", "Conserva sus datos, sus rutas y su regla de acceso.", "Διατηρεί τα δεδομένα, τις διαδρομές και τον κανόνα πρόσβασής της."],
+  "It keeps its data, its routes and its access rule.": [
+    "Mantém os seus dados, as suas rotas e a sua regra de acesso.",
+    "Conserva sus datos, sus rutas y su regla de acceso.",
+    "Διατηρεί τα δεδομένα, τις διαδρομές και τον κανόνα πρόσβασής της.",
+  ],
   "It needs a treaty that allows backups, and must offer space for them.": [
     "Precisa de um acordo que permita cópias e tem de disponibilizar espaço para elas.",
     "Necesita un convenio que permita copias y debe ofrecer espacio para ellas.",
@@ -212,7 +226,11 @@ export const texts = {
     "Sustituye a una base de datos conectada del mismo motor, cuyos datos se conservan.",
     "Αντικαθιστά μια συνδεδεμένη βάση της ίδιας μηχανής, της οποίας τα δεδομένα παραμένουν.",
   ],
-  "It returns without its database, which was deleted permanently.": ["Regressa sem a sua base de dados, que foi eliminada definitivamente.", "Vuelve sin su base de datos, que se eliminó definitivamente.", "Επιστρέφει χωρίς τη βάση δεδομένων της, που διαγράφηκε οριστικά."],
+  "It returns without its database, which was deleted permanently.": [
+    "Regressa sem a sua base de dados, que foi eliminada definitivamente.",
+    "Vuelve sin su base de datos, que se eliminó definitivamente.",
+    "Επιστρέφει χωρίς τη βάση δεδομένων της, που διαγράφηκε οριστικά.",
+  ],
   "Its backups are deleted in all targets, with those of its deleted databases and shares.": [
     "As suas cópias são eliminadas em todos os destinos, com as das suas bases de dados e partilhas eliminadas.",
     "Sus copias se eliminan en todos los destinos, junto con las de sus bases de datos y recursos compartidos eliminados.",
@@ -230,7 +248,11 @@ export const texts = {
     "Τελευταίο αντίγραφο σε προορισμό",
   ],
   "Last run": ["Última execução", "Última ejecución", "Τελευταία εκτέλεση"],
-  "Leave it, and start empty": ["Deixá-la como está e começar sem dados", "Dejarlo como está y empezar sin datos", "Να μείνει ως έχει, και έναρξη χωρίς δεδομένα"],
+  "Leave it, and start empty": [
+    "Deixá-la como está e começar sem dados",
+    "Dejarlo como está y empezar sin datos",
+    "Να μείνει ως έχει, και έναρξη χωρίς δεδομένα",
+  ],
   "Locked against deletion": [
     "Bloqueado contra eliminação",
     "Bloqueado contra la eliminación",
@@ -289,8 +311,14 @@ export const texts = {
     "Solo para un registro privado. Las versiones posteriores conservan las credenciales.",
     "Μόνο για ιδιωτικό μητρώο. Οι επόμενες εκδόσεις διατηρούν τα διαπιστευτήρια.",
   ],
+  "Only the applications that use it can then reach it. VMs that have mounted it lose access.": [
+    "Só as aplicações que a usam passam a ter acesso. As VMs que a montaram perdem-no.",
+    "Solo las aplicaciones que lo usan tendrán acceso. Las VM que lo han montado lo pierden.",
+    "Πρόσβαση θα έχουν μόνο οι εφαρμογές που τον χρησιμοποιούν. Οι VM που τον έχουν προσαρτήσει τη χάνουν.",
+  ],
   "Open a shell": ["Abrir um terminal", "Abrir un terminal", "Άνοιγμα τερματικού"],
   "Open the path": ["Abrir o caminho", "Abrir la ruta", "Άνοιγμα διαδρομής"],
+  "Open to the network": ["Abrir à rede", "Abrir a la red", "Άνοιγμα στο δίκτυο"],
   "Parent directory": ["Pasta acima", "Directorio superior", "Γονικός κατάλογος"],
   Partition: ["Partição", "Partición", "Διαμέρισμα"],
   "Partner city": ["Cidade parceira", "Ciudad asociada", "Συνεργαζόμενη πόλη"],
@@ -319,7 +347,11 @@ export const texts = {
   ],
   Restarting: ["A reiniciar", "Reiniciando", "Σε επανεκκίνηση"],
   Restarts: ["Reinícios", "Reinicios", "Επανεκκινήσεις"],
-  "Replace the code of the existing application of this name": ["Substituir o código da aplicação existente com este nome", "Sustituir el código de la aplicación existente con este nombre", "Αντικατάσταση του κώδικα της υπάρχουσας εφαρμογής με αυτό το όνομα"],
+  "Replace the code of the existing application of this name": [
+    "Substituir o código da aplicação existente com este nome",
+    "Sustituir el código de la aplicación existente con este nombre",
+    "Αντικατάσταση του κώδικα της υπάρχουσας εφαρμογής με αυτό το όνομα",
+  ],
   "Restore a file, a service, or something that was deleted.": [
     "Restaure um ficheiro, um serviço ou algo que foi eliminado.",
     "Restaure un archivo, un servicio o algo que se eliminó.",

@@ -112,6 +112,8 @@ impl Served for Volume {
         invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
+        invalid.check(body.private.is_none() || share.is_some(), "private", "is for shares");
+        let share = share.map(|share| Share { is_private: body.private.unwrap_or(share.is_private), ..share });
         let is_encrypted = self.is_encrypted || body.encrypt;
         let checks = self.checks + u64::from(body.check);
         let limits = IoLimits {
@@ -194,6 +196,7 @@ fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
         dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
         apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
         vms: Vec::new(),
+        private: share.is_private,
         last_app: last_app(state, resource),
     }
 }
@@ -221,6 +224,7 @@ impl Made for Volume {
             Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
         };
         invalid.check(network.is_none() || body.share, "network", "is for shares");
+        invalid.check(!body.private || body.share, "private", "is for shares");
         let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
         let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
         invalid.check(has_server, "share", why);
@@ -238,7 +242,7 @@ impl Made for Volume {
             reverts: 0,
             checks: 0,
             limits: Default::default(),
-            share: body.share.then_some(Share { network, address: None }),
+            share: body.share.then_some(Share { network, address: None, is_private: body.private }),
             is_encrypted: body.encrypted.unwrap_or(look.state.keys.is_enabled()),
             flattening: Flattening::Off,
         }))

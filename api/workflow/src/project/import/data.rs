@@ -109,6 +109,7 @@ impl Import<'_> {
             size_mib: Some(size_mib),
             replicas: Some(source.spec.wanted_replicas),
             share: true,
+            private: source.spec.share.as_ref().is_some_and(|share| share.private),
             network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
             ..Default::default()
         };

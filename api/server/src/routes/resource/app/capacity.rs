@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use scp_model::{
-    Kind, ProjectId, Rejection, Resources, explain::Obstacle, image::Visibility, node::Node,
+    Kind, Level, ProjectId, Rejection, Resources, explain::Obstacle, image::Visibility, node::Node,
     rejection::QuotaResource,
 };
 use scp_state::{
@@ -89,11 +89,12 @@ fn fits(
         let needs = Resources { memory_mib, ..Resources::default() }.plus(state.sandbox_overhead());
         trial.place("an instance", 1..=1, |_| needs)?;
     }
-    Ok(v1::AppCapacity { single_server, persistent: has_persistence(state) })
+    let private_shares = state.level >= Level::FIFTH;
+    Ok(v1::AppCapacity { single_server, persistent: has_persistence(state), private_shares })
 }
 
 pub(super) fn has_persistence(state: &State) -> bool {
-    state.level >= scp_model::Level::FOURTH && state.nodes.values().any(|node| node.app_support.serves_shares)
+    state.level >= Level::FOURTH && state.nodes.values().any(|node| node.app_support.serves_shares)
 }
 
 fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Result<(), Rejection> {

@@ -30,14 +30,17 @@ impl State {
                 .filter(|app| app.status.releases.values().any(|release| uses_data(&release.template)))
                 .min_by_key(is_public)
         };
-        user.map(last_app).or_else(|| data.last_app.as_deref().cloned()).or_else(|| earlier_user().map(last_app))
+        user.map(last_app)
+            .or_else(|| data.last_app.as_deref().cloned())
+            .or_else(|| earlier_user().map(last_app))
     }
 
     /// The databases of an application in the trash that were deleted for good, and that its restore unbinds.
     pub fn lost_databases(&self, entry: &Resource) -> BTreeSet<ResourceId> {
         let app = self.app(entry.id).filter(|_| entry.spec.kind() == Kind::App && self.level >= Level::FIFTH);
         let templates = app.into_iter().flat_map(|app| app.active_templates().chain([&app.spec.template]));
-        let bound = templates.flat_map(|template| template.databases.values()).map(|binding| binding.database);
+        let bound =
+            templates.flat_map(|template| template.databases.values()).map(|binding| binding.database);
         let is_lost = |id: &ResourceId| {
             let database = self.resources.get(&ResourceKey { kind: Kind::Database, id: *id });
             database.is_none_or(|database| database.project != entry.project)

@@ -21,8 +21,8 @@ use scp_host::{
 use scp_model::{
     Digest, ResourceId,
     app::{
-        InstanceKey,
-        order::{EnsureInstance, InstanceFact, InstanceRun, LogLine},
+        InstanceKey, Mount,
+        order::{EnsureInstance, InstanceFact, InstanceRun, LogLine, Work},
         service::ServiceFact,
     },
 };
@@ -33,7 +33,8 @@ use tokio::{
 };
 
 use crate::{
-    filesystem,
+    filesystem::{self, written::WrittenFiles},
+    job::{Job, LoginSearch},
     layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, read_json},
     logs, network, supervisor,
     tree::through,
@@ -159,6 +160,33 @@ impl Instances {
             }
         }
         self.delete(key).await
+    }
+
+    /// Those of an application's `mounts` in whose place a disposable web instance writes to its own disk.
+    pub fn unshared<'a>(&self, key: InstanceKey, mounts: &'a [Mount]) -> Vec<&'a Mount> {
+        let Ok(Some(Spec { order, .. })) = read_json(&self.config.instance(key).spec()) else {
+            return Vec::new();
+        };
+        let is_disposable = order.work == Work::Web && order.persistence.is_none();
+        let is_unshared =
+            |mount: &&Mount| is_disposable && order.mounts.iter().all(|own| own.path != mount.path);
+        mounts.iter().filter(is_unshared).collect()
+    }
+
+    /// Copies what the instance has written to [unshared](Self::unshared) directories to their shares, each
+    /// given with its place on the node.
+    pub async fn copy_into(&self, key: InstanceKey, shares: &[(Mount, PathBuf)]) -> io::Result<()> {
+        let _claim = self.claim(key).await;
+        WrittenFiles::open(&self.config.instance(key), shares)?.copy_to_shares().await
+    }
+
+    /// Like [`Self::copy_into`] followed by [`Self::remove`]. The instance stays until the copy has succeeded.
+    pub async fn remove_into(&self, key: InstanceKey, shares: &[(Mount, PathBuf)]) -> io::Result<()> {
+        self.copy_into(key, shares).await?;
+        let files = WrittenFiles::open(&self.config.instance(key), shares)?;
+        self.remove(key).await?;
+        // Its last requests may have written more.
+        files.copy_to_shares().await
     }
 
     /// The archive of a build that has `Succeeded`, until the build is removed.

@@ -272,6 +272,12 @@ impl Paths {
         self.disk().join(format!("overlay-{number}"))
     }
 
+    /// The upper directory of the package's overlay, which is the last one that an instance mounts.
+    pub(crate) fn written_to_package(&self) -> PathBuf {
+        let last = (1..).take_while(|number| self.layers(*number).exists()).last();
+        self.layers(last.unwrap_or(0)).join("upper")
+    }
+
     /// Where [`Inputs::local_share`] is mounted.
     pub(crate) fn local_share(&self) -> PathBuf {
         self.disk().join("share")

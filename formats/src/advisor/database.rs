@@ -207,7 +207,8 @@ impl Engines {
             return self.unknown_engine(settings, findings);
         };
         let has_one_instance = input.stated.instances.is_none_or(|instances| instances.max == 1);
-        let stays = product.name == SQLITE && has_one_instance && verdict::is_persistent(input, settings, findings);
+        let stays =
+            product.name == SQLITE && has_one_instance && verdict::is_persistent(input, settings, findings);
         let observation = match stays {
             true => Observation::note(
                 Subject::Database,

@@ -22,7 +22,9 @@ pub use self::{
     earlier::publishes_written_files,
     mode::{Mode, can_write, persistent_share_mib},
     recorded::RESETTABLE,
-    services::{Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, is_numbered, new_password, numbered},
+    services::{
+        Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, is_numbered, new_password, numbered,
+    },
     version::check_runtime,
 };
 use crate::{

@@ -22,7 +22,8 @@ use crate::{Error, Exit, Host, Result};
 /// The label of a share or database whose application does not exist yet. Its value is the application's name.
 /// An operation needs none, because it deletes what it has created when it fails.
 const UNFINISHED_LABEL: &str = "scp-push";
-const TAKE_OVER_REMEDY: &str = "add --take-over to use that data, or --take-over=false to leave it and start empty";
+const TAKE_OVER_REMEDY: &str =
+    "add --take-over to use that data, or --take-over=false to leave it and start empty";
 
 /// A volume or database of the project.
 struct Existing {
@@ -59,6 +60,8 @@ pub enum Undecided {
     /// The data comes from applications with different access rules.
     AccessRule(String),
 }
+
+type Decided<T> = std::result::Result<T, Undecided>;
 
 impl From<Undecided> for Error {
     fn from(undecided: Undecided) -> Self {
@@ -114,16 +117,21 @@ impl ProjectData {
                 ..Existing::new(volume, share.and_then(|share| share.last_app.clone()))
             }
         };
-        let database = |database: &Resource<Database>| Existing::new(database, database.spec.last_app.clone());
-        Self { volumes: volumes.iter().map(volume).collect(), databases: databases.iter().map(database).collect() }
+        let database =
+            |database: &Resource<Database>| Existing::new(database, database.spec.last_app.clone());
+        Self {
+            volumes: volumes.iter().map(volume).collect(),
+            databases: databases.iter().map(database).collect(),
+        }
     }
 
     /// Reads the data that a push of the application `name` may meet.
     pub(super) async fn fetch(name: &str, project: Option<&str>, host: &dyn Host) -> Result<Self> {
         let client = host.client().await?;
         let query = v1::ListQuery { project: project.map(Into::into), ..v1::ListQuery::default() };
-        let volumes = collect(query.clone(), |query| client.list_resources(query)).await?;
-        let databases = collect(query, |query| client.list_resources(query)).await?;
+        let volumes: Vec<Resource<Volume>> =
+            collect(query.clone(), |query| client.list_resources(query)).await?;
+        let databases: Vec<Resource<Database>> = collect(query, |query| client.list_resources(query)).await?;
 
         let mut data = Self::new(&volumes, &databases);
         for existing in data.volumes.iter_mut().chain(&mut data.databases) {
@@ -133,14 +141,14 @@ impl ProjectData {
         }
         Ok(data)
     }
-
 }
 
 /// Returns an existing application as the owner of a share that it has used before, or that does not exist yet.
 pub async fn share_owner<'a>(app: &'a Resource<v1::App>, host: &dyn Host) -> Result<Owner<'a>> {
     let mut owner = Owner::new(&app.name, Some(app), None, &app.spec.program);
     let data = ProjectData::fetch(&app.name, owner.project.as_deref(), host).await?;
-    let mut names = Names { app_name: &app.name, app: Some(app), take_over: Some(false), namesakes: Vec::new() };
+    let mut names =
+        Names { app_name: &app.name, app: Some(app), take_over: Some(false), namesakes: Vec::new() };
     owner.share = names.choose("share", &owner.share, &data.volumes);
     Ok(owner)
 }
@@ -175,7 +183,7 @@ impl Names<'_> {
 
 impl AppPush {
     /// Settles which shares and databases the push uses. `app` is the application, if it exists.
-    pub fn claim(&self, app: Option<&Resource<v1::App>>, data: &ProjectData) -> Result<Claimed, Undecided> {
+    pub fn claim(&self, app: Option<&Resource<v1::App>>, data: &ProjectData) -> Decided<Claimed> {
         let mut push = self.clone();
         let mut names = Names { app_name: &self.name, app, take_over: self.take_over, namesakes: Vec::new() };
 
@@ -184,7 +192,8 @@ impl AppPush {
         if push.shares.remove(&own_share) {
             let chosen = names.choose("share", &own_share, &data.volumes);
             let mounted = push.change.mounts.iter_mut().flatten().map(|mount| &mut mount.share);
-            for share in mounted.chain(&mut push.change.persistent_share).filter(|share| **share == own_share) {
+            for share in mounted.chain(&mut push.change.persistent_share).filter(|share| **share == own_share)
+            {
                 share.clone_from(&chosen);
             }
             push.shares.insert(chosen.clone());
@@ -205,12 +214,13 @@ impl AppPush {
     }
 
     /// Completes the stated access rule with that of the push's data. Returns a note if that changes it.
-    fn inherit_access_rule(&mut self, data: &ProjectData) -> Result<Option<String>, Undecided> {
+    fn inherit_access_rule(&mut self, data: &ProjectData) -> Decided<Option<String>> {
         let shares = data.volumes.iter().filter(|share| self.shares.contains(&share.name));
         let is_bound = |database: &&Existing| {
             self.databases.iter().any(|wanted| [&database.name, &database.id].contains(&&wanted.name))
         };
-        let last_apps = shares.chain(data.databases.iter().filter(is_bound)).filter_map(|it| it.last_app.as_ref());
+        let last_apps =
+            shares.chain(data.databases.iter().filter(is_bound)).filter_map(|it| it.last_app.as_ref());
         let mut rules = last_apps.filter_map(|app| Some((&app.name, app.staff_only.as_ref()?)));
         let Some((source, rule)) = rules.next() else { return Ok(None) };
         let conflict = rules.find(|(_, other)| *other != rule);
@@ -244,12 +254,11 @@ pub(super) async fn mark_unfinished<T: ResourceKind>(id: &str, app: &str, host: 
 /// Removes the marks of [`mark_unfinished`], once the application uses the objects.
 pub(super) async fn mark_finished(push: &AppPush, host: &dyn Host) -> Result<()> {
     let data = ProjectData::fetch(&push.name, push.project.as_deref(), host).await?;
-    let is_marked = |existing: &&Existing| {
-        existing.created_for.as_ref() == Some(&push.name) && !host.has_created(&existing.id)
-    };
-    for (collection, all) in [(Volume::PATH, &data.volumes), (Database::PATH, &data.databases)] {
-        for marked in all.iter().filter(is_marked) {
-            set_label(collection, &marked.id, None, host).await?;
+    for (collection, all) in [(Volume::PATH, data.volumes), (Database::PATH, data.databases)] {
+        for Existing { id, created_for, .. } in all {
+            if created_for.as_ref() == Some(&push.name) && !host.has_created(&id) {
+                set_label(collection, &id, None, host).await?;
+            }
         }
     }
     Ok(())

@@ -79,7 +79,11 @@ pub(super) fn live_user_of(state: &State, key: ResourceKey) -> Option<String> {
     let mut running = state.apps().filter(|app| app.spec.power == Power::Running);
     running.find_map(|app| {
         let live = app.status.live?;
-        app.status.releases.get(&live)?.template.uses(key)
+        app.status
+            .releases
+            .get(&live)?
+            .template
+            .uses(key)
             .then(|| format!("app {}, until release {live} is replaced", app.resource.name))
     })
 }

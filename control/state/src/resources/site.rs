@@ -241,8 +241,11 @@ fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rej
     if let Some(port) = front.vip_port {
         return vip::front(state, port, front);
     }
-    let address =
-        share_address(state, Share { network: Some(front.network), address: front.address, is_private: false })?.address;
+    let address = share_address(
+        state,
+        Share { network: Some(front.network), address: front.address, is_private: false },
+    )?
+    .address;
     match front.address.filter(|wanted| Some(*wanted) != address) {
         Some(wanted) => {
             Err(invalid("address", format!("{wanted} is in use, or not in the network's subnet")))

@@ -14,6 +14,7 @@ pub(crate) mod kept_root;
 mod node;
 mod unpacked;
 pub(crate) mod volumes;
+pub(crate) mod written;
 
 use std::{
     fs, io,

@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use super::OWNER_OF_ROOTS;
 use crate::{
     job::{Job, Transfer, image::ImageConfig},
-    layout::{BUNDLE_FACTOR, Config, read_json},
+    layout::{BUNDLE_FACTOR, Config, Spec, read_json},
     tree::{Tree, remove_any},
 };
 
@@ -85,6 +85,11 @@ pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) 
     let is_missing = !is_unpacked(config, &Content::of_code(order).name(order.code, first_id));
     let root = order.root.filter(|root| find_root(config, *root).is_none());
     is_missing.then_some(order.code).into_iter().chain(root).collect()
+}
+
+/// The directory into which an instance's package or image was unpacked.
+pub(super) fn code_dir_of(spec: &Spec) -> PathBuf {
+    spec.config.data.join("unpacked").join(Content::of_code(&spec.order).name(spec.order.code, spec.first_id))
 }
 
 fn is_unpacked(config: &Config, name: &str) -> bool {

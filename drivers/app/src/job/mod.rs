@@ -6,6 +6,7 @@ pub(crate) mod image;
 mod local;
 pub(crate) mod merge;
 mod share;
+mod take_over;
 mod war;
 
 use std::{
@@ -29,7 +30,7 @@ use scp_package::{private::is_private_archive, restrictions::unused_paths};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-pub(crate) use self::{local::AttachShare, share::MountShare};
+pub(crate) use self::{local::AttachShare, share::MountShare, take_over::TakeOver};
 use crate::layout::Config;
 
 pub(crate) const COMMAND: &str = "app-job";
@@ -51,6 +52,7 @@ pub(crate) enum Job {
     /// Fills a share's directory with its initial files, without mounting it. If the path is a regular file,
     /// it is left unchanged.
     SeedShare(MountShare),
+    TakeOver(TakeOver),
     AttachShare(AttachShare),
     Merge(merge::MergeJob),
     /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`. Extracts the `shared` directories of a
@@ -103,6 +105,7 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::Pack(transfer) => archive::pack(&transfer).map(|()| String::new()),
         Job::MountShare(mount) => mount.run().map(|()| String::new()),
         Job::SeedShare(mount) => mount.seed_only().map(|()| String::new()),
+        Job::TakeOver(files) => files.run().map(|()| String::new()),
         Job::AttachShare(attach) => attach.run().map(|()| String::new()),
         Job::Merge(merge) => merge.run(),
         Job::InspectWar { code, war, shared, owner } => confine(&code, owner)

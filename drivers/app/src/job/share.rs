@@ -164,7 +164,7 @@ fn create(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Syncs a file. A file system whose operations are all synchronous may not implement the call.
-fn sync(file: &File) -> io::Result<()> {
+pub(super) fn sync(file: &File) -> io::Result<()> {
     match rustix::fs::fsync(file) {
         Ok(()) | Err(Errno::INVAL | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),

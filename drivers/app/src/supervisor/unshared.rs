@@ -60,9 +60,7 @@ pub(super) async fn watch(instance: &Instance) -> Infallible {
     if order.program.runtime == Runtime::Oci || order.persistence.is_some() {
         return std::future::pending().await;
     }
-    // Find the upper directory of the package's overlay. That is overlay 0, or 1 if the root file system has
-    // an overlay of its own.
-    let upper = instance.paths.layers(usize::from(order.root.is_some())).join("upper");
+    let upper = instance.paths.written_to_package();
     let mut reported = BTreeSet::new();
     loop {
         sleep(INTERVAL).await;

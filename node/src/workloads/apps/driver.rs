@@ -16,7 +16,7 @@ use scp_model::{
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::io::ReaderStream;
 
-use super::Applications;
+use super::{Applications, written_files::EarlyCopies};
 
 /// Polling interval. It is short because a rollout waits for each instance's first report.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -98,10 +98,12 @@ impl Applications {
     async fn watch(self: Arc<Self>, events: mpsc::Sender<Fact>) {
         let mut known: BTreeMap<InstanceKey, (InstanceRun, Option<Instant>)> = BTreeMap::new();
         let mut support = self.support();
+        let mut early_copies = EarlyCopies::new();
         while !events.is_closed() {
             let is_busy = known.values().any(|(run, _)| *run == InstanceRun::Starting);
             tokio::time::sleep(if is_busy { POLL_INTERVAL } else { POLL_INTERVAL_AT_REST }).await;
             let Ok(facts) = self.instance_facts().await else { continue };
+            self.copy_early(facts.iter().map(|fact| fact.key).collect(), &mut early_copies);
             let (mut before, mut news) = (std::mem::take(&mut known), Vec::new());
             for InstanceFact { key, run } in facts {
                 let (is_due, repeat_at) = match before.remove(&key).filter(|(old, _)| *old == run) {
@@ -133,7 +135,7 @@ impl Driver for InstanceDriver {
                 ("storing the build's result", self.0.store_build(*key).await.map(|fact| vec![held, fact]))
             }
             Op::RemoveUnit { unit: unit @ Unit::Instance(key), .. } => {
-                let removed = self.0.instances.remove(*key).await;
+                let removed = self.0.remove_instance(*key).await;
                 ("removing the instance", removed.map(|()| vec![Fact::UnitGone { unit: *unit }]))
             }
             _ => {

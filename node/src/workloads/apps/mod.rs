@@ -31,6 +31,7 @@ mod staff;
 mod standby;
 mod unserved;
 mod upkeep;
+mod written_files;
 
 use std::{
     io,
@@ -85,6 +86,8 @@ pub struct Applications {
     routed: Mutex<Option<Arc<scp_state::State>>>,
     /// Set while this node is a member of a city.
     pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
+    /// Set once this node is a member of a city.
+    published: Mutex<Option<crate::machine::Published>>,
     mail_failures: Mutex<mail::Failures>,
 }
 
@@ -122,6 +125,7 @@ impl Applications {
             shares,
             share_leases: Mutex::default(),
             snapshots: Mutex::default(),
+            published: Mutex::default(),
             iscsi,
             router,
             images,

@@ -42,6 +42,7 @@ impl ShareProcesses {
         fresh: watch::Receiver<Option<Instant>>,
     ) -> Self {
         let (me, published) = (proposer.me(), proposer.published.clone());
+        *scp_host::lock(&apps.published) = Some(published.clone());
         Self { apps, me, published, fresh, known: None, unused_since: BTreeMap::new(), has_failed: false }
     }
 

@@ -122,11 +122,6 @@ export const texts = {
   ],
   "Change the access": ["Alterar o acesso", "Cambiar el acceso", "Αλλαγή πρόσβασης"],
   Changed: ["Alterado", "Modificado", "Τροποποιήθηκε"],
-  "Choose a new directory: files that the application has written there are not copied to the share.": [
-    "Escolha uma pasta nova: os ficheiros que a aplicação lá escreveu não são copiados para a partilha.",
-    "Elija un directorio nuevo: los archivos que la aplicación haya escrito allí no se copian al recurso compartido.",
-    "Επιλέξτε νέο κατάλογο: όσα αρχεία έχει γράψει εκεί η εφαρμογή δεν αντιγράφονται στον κοινόχρηστο χώρο.",
-  ],
   "Choose one archive. The next step asks for its dump.": [
     "Escolha um só arquivo. O dump é pedido no passo seguinte.",
     "Elija un solo archivo. El volcado se pide en el paso siguiente.",

@@ -67,7 +67,7 @@ async function changeMount(app: App, path: string, ...added: Api["AppMount"][]) 
 const mount = (app: App) =>
   action(t("Mount a share"), () => ({
     title: `${t("Mount a share")}: ${app.name}`,
-    intro: `${t("Choose a new directory: files that the application has written there are not copied to the share.")} ${t("This creates a new release.")}`,
+    intro: t("This creates a new release."),
     fields: {
       share: choiceField<Volume>(
         t("Share"),

@@ -113,7 +113,8 @@ impl Served for Volume {
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
         invalid.check(body.private.is_none() || share.is_some(), "private", "is for shares");
-        let share = share.map(|share| Share { is_private: body.private.unwrap_or(share.is_private), ..share });
+        let share =
+            share.map(|share| Share { is_private: body.private.unwrap_or(share.is_private), ..share });
         let is_encrypted = self.is_encrypted || body.encrypt;
         let checks = self.checks + u64::from(body.check);
         let limits = IoLimits {

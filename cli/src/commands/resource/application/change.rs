@@ -90,7 +90,7 @@ pub enum Command {
         /// Name or id of the database
         database: String,
     },
-    /// Keep a directory of all its instances on a share
+    /// Keep a directory of all its instances on a share, with the files that they have written there
     Mount(Mount),
     /// Stop sharing a directory; its files stay on the share
     Unmount {
@@ -224,14 +224,6 @@ fn directory(path: &str) -> &str {
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
     let mut mounts = found.spec.mounts.clone();
-    if found.spec.release.is_some()
-        && found.spec.persistent_share.is_none()
-        && !mounts.iter().any(|it| it.path == path)
-    {
-        app.out.talk(format!(
-            "Files that the running instances have written to {path} are not copied to the share."
-        ));
-    }
     mounts.retain(|it| it.path != path);
     match args.share.clone() {
         Some(share) => {

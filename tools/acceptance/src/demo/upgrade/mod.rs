@@ -76,7 +76,8 @@ fn scenes(city: &mut City, figures: &mut Figures) -> Result<()> {
     super::supply(city, timeline)?;
     create_guest(city, "office", &[])?;
     let boot_id = |city: &City| ssh_within(PATIENCE, city, "office", "cat /proc/sys/kernel/random/boot_id");
-    let (booted, shop) = (boot_id(city)?, Shop::open_with(city, timeline, &["--instances", "2", "--disposable"])?);
+    let (booted, shop) =
+        (boot_id(city)?, Shop::open_with(city, timeline, &["--instances", "2", "--disposable"])?);
     shop.keep_ordering();
     city.wait_until_ready(3)?;
 

@@ -73,6 +73,11 @@ has_own_files() {
     done
 }
 server_of() { scpctl app show "$1" --output json | jq -r '.instances[] | select(.phase == "healthy") | .node.name'; }
+instance_of() { scpctl app show "$1" --output json | jq -r '.instances[] | select(.phase == "healthy") | .addresses[0]'; }
+share_address() { scpctl share show "$1" --output json | jq -r .share.address; }
+
+# reaches APP ADDRESS PORT: whether a task of that application can connect.
+reaches() { scpctl app run "$1" -- "timeout 1 bash -c ': </dev/tcp/${2:?}/$3'"; }
 
 # answered_by COUNT WORD URL OPTIONS…: whether twelve requests are answered by so many different instances or members.
 answered_by() { [ "$(for _ in {1..12}; do visit "${@:3}"; done | grep -o "$2 [^ ]*" | sort -u | tee /dev/stderr | wc -l)" = "$1" ]; }

@@ -43,7 +43,8 @@ fn last_push(scripts: &str) -> String {
         };
         match prepare(&request).and_then(|prepared| Plan::new(&prepared, app.as_ref())) {
             Ok(plan) => {
-                shown = format!("{}{:?}", plan.settings.to_toml(), plan.changes).replace('"', "");
+                shown = format!("{}{:?} mode {:?}", plan.settings.to_toml(), plan.changes, plan.mode)
+                    .replace('"', "");
                 let persistent_share = scratch.path("persistent").exists().then(|| "files".into());
                 app = Some(v1::App { persistent_share, ..pushed(plan, app.as_ref()) });
             }
@@ -51,6 +52,24 @@ fn last_push(scripts: &str) -> String {
         }
     }
     shown
+}
+
+#[test]
+fn an_application_that_can_write_is_persistent_unless_it_is_declared_disposable() {
+    let rows = [
+        ("site p; put p/manifest.yml 'instances: 1'", "mode NewPersistent"),
+        ("site p; put flags 'instances = 2'", "mode NewPersistent"),
+        ("site p; put p/scp.toml 'disposable = true'", "mode Disposable"),
+        ("site p; put flags 'shared = []'", "mode Disposable"),
+        ("site p; put flags 'disposable = true' => :", "mode Disposable"),
+        (
+            "site p; put persistent '' => put flags 'disposable = true'",
+            "mode Persistent & it stays persistent",
+        ),
+        ("put p/index.html x", "mode Disposable"),
+        ("put p/index.html x => site p", "mode NewPersistent"),
+    ];
+    check(&rows, last_push);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of the state machine: scripts (`golden`), arbitrary command sequences (`properties`), stored bytes
 //! (`formats`) and reads (`queries`). They form one binary, because they share the script language and linking once is faster.
 
+mod app_data;
 mod audit;
 mod backup_targets;
 mod begin_again;

@@ -5,12 +5,14 @@ use std::num::NonZeroU32;
 use data_encoding::{BASE64, HEXUPPER};
 use ring::{digest, hmac, pbkdf2};
 use scp_model::{
-    Name,
+    Kind, Name, ResourceId,
+    app::Binding,
     database::{Database, Engine, verifiers},
 };
+use scp_state::State;
 use sha1::{Digest as _, Sha1};
 
-use crate::{invalid::Invalid, v1};
+use crate::{invalid::Invalid, routes::resource::reference, v1};
 
 const PASSWORD_CHARACTERS_MIN: usize = 12;
 /// The same iteration count as PostgreSQL's.
@@ -81,6 +83,38 @@ pub(super) fn change(
         database.users.retain(|name, _| name.as_str() != user);
     }
     Some(())
+}
+
+/// Refuses to replace or remove the login of an application's binding.
+pub(super) fn check_bindings(
+    state: &State,
+    id: ResourceId,
+    body: &v1::DatabaseChange,
+    invalid: &mut Invalid,
+) {
+    let changes = [
+        ("user.name", body.user.as_ref().map(|user| &user.name)),
+        ("rotate", body.rotate.as_ref().map(|user| &user.name)),
+        ("without_user", body.without_user.as_ref()),
+    ];
+    let Some(database) = state.spec_of::<Database>(id) else { return };
+    for app in state.apps() {
+        // A missing user can be added, which `app bind` does to repair the binding.
+        let mut bindings = app.spec.template.databases.values();
+        let binding =
+            bindings.find(|binding| binding.database == id && database.users.contains_key(&binding.user));
+        let Some(Binding { user, .. }) = binding else { continue };
+
+        let app = &app.resource.name;
+        let name = reference(state, Kind::Database, id).name;
+        let why = format!(
+            "{user} is the login of the application {app}, which would lose its database. \
+             Choose another user, or unbind the database first: scpctl app unbind {app} {name}"
+        );
+        for (field, changed) in changes {
+            invalid.check(changed.is_none_or(|changed| changed != user.as_str()), field, why.clone());
+        }
+    }
 }
 
 fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {

@@ -99,7 +99,7 @@ async fn a_deployment_waits_for_its_new_database_and_the_next_keeps_the_settings
     assert_eq!(database["durability"], "degrading", "on one server, commits cannot wait for a replica");
     let bound = &first["databases"][0];
     assert_eq!((&bound["database"]["name"], &bound["user"]), (&json!("shop"), &json!("shop-app")));
-    assert_eq!(bound["any_login"], true);
+    assert_eq!(bound["any_login"], false);
     assert_eq!(
         first["mounts"],
         json!([{ "path": "uploads", "share": "shop-files", "directory": "uploads" }])

@@ -63,6 +63,9 @@ pub struct PushDatabase {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     pub any_login: Option<bool>,
+    /// The logins of the Compose service that the database replaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<v1::StatedLogin>,
     pub scheme: Option<String>,
     pub memory_mib: Option<u64>,
     pub storage_mib: Option<u64>,
@@ -111,6 +114,7 @@ impl From<WantedDatabase> for PushDatabase {
             schema: it.schema,
             user: it.user,
             any_login: it.any_login,
+            logins: it.logins,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
             storage_mib: it.storage_mib,
@@ -132,6 +136,7 @@ impl PushDatabase {
             schema: it.schema,
             user: it.user,
             any_login: it.any_login,
+            logins: it.logins,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
             storage_mib: it.storage_mib,
@@ -282,7 +287,12 @@ pub struct Bound {
 pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<Bound> {
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
-    let Binding { change, user, schema, bind } = owner.binding(&wanted.wanted(), &database);
+    let Binding { change, user, schema, mut bind } = owner.binding(&wanted.wanted(), &database);
+    // Until all servers can check hard-coded logins, a new binding gets the default of release 0.4. It is tightened later.
+    let is_php_with_mysql = owner.is_php && database.spec.engine == Engine::Mysql.word();
+    if is_php_with_mysql && bind.user.is_some() && !client.app_settings().await?.checks_logins {
+        bind.any_login.get_or_insert(true);
+    }
     let role = wanted.user.as_ref().filter(|_| bind.user.is_some());
     role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
     if let Some(change) = change {

@@ -20,6 +20,9 @@ has_text() { local all && all=$("${@:2}" 2>&1); echo "$all" && grep -q -- "$1" <
 # market TEXT [PATH] [OPTIONS…]: the same for the application market.
 market() { page "$1" "https://market.apps.internal/${2:-}" "${@:3}"; }
 
+# market_login USER PASSWORD DATABASE: lets the database check a visitor's login, once.
+market_login() { visit "https://market.apps.internal/?do=login&user=$1&password=$2&name=$3"; }
+
 # market_package VERSION: writes it into market/. Its database login is hard-coded.
 market_package() {
     mkdir -p market/uploads && echo "seed of version $1" >market/uploads/seed.txt
@@ -35,6 +38,14 @@ switch ($_GET['do'] ?? '') {
             exit("order $db->insert_id");
         } catch (mysqli_sql_exception) {
             exit('no database');
+        }
+    case 'login':
+        try {
+            $db = new mysqli('localhost', $_GET['user'], $_GET['password'], $_GET['name']);
+            isset($_GET['install']) && $db->query('CREATE TABLE settings (n int PRIMARY KEY)');
+            exit('logged in');
+        } catch (mysqli_sql_exception $error) {
+            exit($error->getMessage());
         }
     case 'write':
         exit(file_put_contents($_GET['file'], $_GET['text']) ? 'written' : 'not written');

@@ -19,7 +19,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{network, round::Round};
+use crate::{logins, network, round::Round};
 
 impl Round<'_> {
     pub(crate) fn databases(&mut self) {
@@ -137,7 +137,8 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     });
     let up = state.nodes.values().filter(|node| node.is_up());
     let nodes = up.map(|node| NodeAddress { node: node.id, address: node.profile.mesh_address.ip() });
-    Endpoints { databases: databases.collect(), nodes: nodes.collect(), barred: barred(state) }
+    let logins = logins::policies(state, me);
+    Endpoints { databases: databases.collect(), nodes: nodes.collect(), barred: barred(state), logins }
 }
 
 /// For each database, the nodes that its data rules bar from storing its backups. Databases without such
@@ -200,6 +201,7 @@ fn endpoint(
 pub fn has_same_endpoints(a: &State, b: &State) -> bool {
     network::is_same(a, b)
         && a.storage.databases.ptr_eq(&b.storage.databases)
+        && a.apps.statuses.ptr_eq(&b.apps.statuses)
         && a.residency.projects.ptr_eq(&b.residency.projects)
         && a.residency.data_classes.ptr_eq(&b.residency.data_classes)
         && a.residency.legal_bases.ptr_eq(&b.residency.legal_bases)

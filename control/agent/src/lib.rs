@@ -51,6 +51,7 @@ pub mod databases;
 mod disks;
 mod images;
 mod instances;
+pub mod logins;
 mod memory;
 mod migrations;
 pub mod network;

@@ -7,7 +7,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, Name, NodeId, ResourceId, database::Engine, network::node::NetNumber};
+use crate::{
+    Epoch, Name, NodeId, ResourceId, app::logins::LoginPolicy, database::Engine, network::node::NetNumber,
+};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
@@ -17,6 +19,9 @@ pub struct Endpoints {
     /// For each database, the nodes that its project's data rules bar from storing its backups.
     #[serde(default)]
     pub barred: BTreeMap<ResourceId, BTreeSet<NodeId>>,
+    /// The policies of the applications on this node, by database and by the user of the binding.
+    #[serde(default)]
+    pub logins: BTreeMap<ResourceId, BTreeMap<Name, LoginPolicy>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

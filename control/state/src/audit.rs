@@ -289,6 +289,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::StepApp(it) => resource(Kind::App, it.app),
         Command::RunTask(it) => resource(Kind::App, it.app),
         Command::CancelTask(it) => resource(Kind::App, it.app),
+        Command::NoteLogins(it) => resource(Kind::App, it.app),
     }
 }
 

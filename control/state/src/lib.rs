@@ -28,6 +28,7 @@
 
 pub mod alert_queue;
 mod app_data;
+mod app_logins;
 pub mod apply;
 pub mod approvals;
 pub mod apps;

@@ -206,3 +206,6 @@ pub const OPERATION_ERROR_BYTES_MAX: usize = 8 << 10;
 pub const OPERATION_PARAMETERS_BYTES_MAX: usize = 560 << 10;
 /// Maximum size of an operation's notes and result. A project's import can report some hundred differences.
 pub const OPERATION_REPORT_BYTES_MAX: usize = 64 << 10;
+
+/// Unknown database logins that are kept for each application. Visitors can cause any number of them.
+pub const UNKNOWN_LOGINS_KEPT: usize = 10;

@@ -22,6 +22,7 @@ use scp_model::{
     Digest, ResourceId,
     app::{
         InstanceKey, Mount,
+        logins::LoginScan,
         order::{EnsureInstance, InstanceFact, InstanceRun, LogLine, Work},
         service::ServiceFact,
     },
@@ -33,7 +34,10 @@ use tokio::{
 };
 
 use crate::{
-    filesystem::{self, written::WrittenFiles},
+    filesystem::{
+        self,
+        written::{self, WrittenFiles},
+    },
     job::{Job, LoginSearch},
     layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, read_json},
     logs, network, supervisor,
@@ -263,6 +267,12 @@ impl Instances {
     pub fn services(&self, key: InstanceKey) -> Vec<ServiceFact> {
         let paths = self.config.instance(key);
         process::find(&paths.pid()).and_then(|_| read_json(&paths.service_facts()).ok()?).unwrap_or_default()
+    }
+
+    /// Searches a running instance for the database logins that it states.
+    pub async fn find_logins(&self, key: InstanceKey, search: LoginSearch) -> io::Result<LoginScan> {
+        let job = Job::FindLogins(self.config.instance(key).spec(), search);
+        Ok(serde_json::from_str(&job.run(&self.config).await?)?)
     }
 
     /// Connects to the terminal of a `Work::Terminal`, which takes one connection. Closing it ends the command; shutting

@@ -28,6 +28,7 @@ mod conversion;
 pub mod driver;
 mod engine;
 mod engine_log;
+mod gate;
 mod lease;
 mod mariadb;
 mod member;

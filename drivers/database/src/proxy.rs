@@ -24,7 +24,7 @@ use rustix::process::Pid;
 use scp_host::{keepalive::Socket, namespace::Namespace, process};
 use scp_model::{
     NodeId, ResourceId,
-    app::Binding,
+    app::{Binding, logins::SeenLogins},
     endpoint::{Endpoint, Endpoints},
     network::node::NetNumber,
 };
@@ -41,7 +41,7 @@ use tokio::{
 use crate::{
     engine::UPSTREAM_PORT,
     lease::Lease,
-    paths::{proxy_socket, running},
+    paths::{Paths, proxy_socket, running},
     reach::{self, ConnectionKind, Stream, Way},
     route::{Clients, Route},
     session,
@@ -116,6 +116,7 @@ impl Proxy {
         if let Some(orders) = line.strip_prefix("endpoints ") {
             self.clients.note_switchovers(&self.known.borrow());
             self.known.send_replace(Arc::new(serde_json::from_str(orders)?));
+            self.clients.journal().reconcile(&self.known.borrow());
             return stream.write_all(b"ok\n").await;
         }
         if let Some(binding) = line.strip_prefix("bound ") {
@@ -123,13 +124,18 @@ impl Proxy {
             let binding: Binding =
                 serde_json::from_str(binding).map_err(|_| io::Error::other("the binding is malformed"))?;
             let route = self.route(binding.database, ConnectionKind::Write);
-            let route = Route { any_login_as: binding.accepts_any_login.then_some(binding), ..route };
+            let route = Route { binding: Some(binding), ..route };
             return session::serve(&route, Box::new(stream)).await;
         }
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
                 self.serve(id, wanted.parse()?, Box::new(stream)).await
+            }
+            ["logins", patience_ms] => {
+                let patience = Duration::from_millis(patience_ms.parse().map_err(io::Error::other)?);
+                let reports = self.clients.journal().take(patience).await;
+                stream.write_all(&serde_json::to_vec(&reports)?).await
             }
             ["refresh"] => {
                 self.known.send_modify(|_| ());
@@ -246,7 +252,7 @@ impl Proxy {
 
     fn route(&self, database: ResourceId, wanted: ConnectionKind) -> Route {
         let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
-        Route { database, wanted, way, known, clients, any_login_as: None }
+        Route { database, wanted, way, known, clients, binding: None }
     }
 
     async fn serve(
@@ -286,6 +292,16 @@ pub(crate) async fn send_endpoints(run: &std::path::Path, endpoints: &Endpoints)
     stream.write_all(format!("endpoints {}\n", serde_json::to_string(endpoints)?).as_bytes()).await?;
     let mut answer = [0; 3];
     stream.read_exact(&mut answer).await.map(drop)
+}
+
+/// Fetches what this node's proxy has seen of applications' logins, by application. Waits for at most `patience` if there is
+/// nothing.
+pub async fn seen_logins(paths: &Paths, patience: Duration) -> io::Result<BTreeMap<ResourceId, SeenLogins>> {
+    let mut stream = UnixStream::connect(paths.proxy_socket()).await?;
+    stream.write_all(format!("logins {}\n", patience.as_millis()).as_bytes()).await?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await?;
+    Ok(serde_json::from_slice(&answer)?)
 }
 
 /// Makes the proxy listen in a new sandbox now. Otherwise it does so within a second.

@@ -27,6 +27,7 @@ use tokio::{
 
 use crate::{
     clients::FINISHED_WITHIN,
+    gate::Journal,
     reach::{ConnectionKind, Stream, Way},
     tls::Certificate,
 };
@@ -61,6 +62,7 @@ struct Shared {
     cancelled: BTreeMap<(ResourceId, u64), Arc<AtomicBool>>,
     refused_at: BTreeMap<ResourceId, Instant>,
     switched_at: BTreeMap<ResourceId, Instant>,
+    journal: Arc<Journal>,
 }
 
 impl Clients {
@@ -74,6 +76,10 @@ impl Clients {
     pub(crate) fn note_switchovers(&self, replaced: &Endpoints) {
         let switching = replaced.databases.iter().filter(|(_, it)| it.handing_over.is_some());
         self.lock().switched_at.extend(switching.map(|(id, _)| (*id, Instant::now())));
+    }
+
+    pub(crate) fn journal(&self) -> Arc<Journal> {
+        self.lock().journal.clone()
     }
 
     fn has_just_switched(&self, database: ResourceId) -> bool {
@@ -124,9 +130,8 @@ pub(crate) struct Route {
     pub(crate) way: Way,
     pub(crate) known: watch::Receiver<Arc<Endpoints>>,
     pub(crate) clients: Clients,
-    /// The login that the session uses, whatever login the client offers. Only root on this node can request
-    /// that.
-    pub(crate) any_login_as: Option<Binding>,
+    /// The binding of the application that connects. Only root on this node can state one.
+    pub(crate) binding: Option<Binding>,
 }
 
 impl Route {
@@ -328,7 +333,7 @@ mod tests {
         let (sender, known) = watch::channel(endpoints(None));
         let way = Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me, gate_port: 0 };
         let (wanted, clients) = (ConnectionKind::Write, Clients::default());
-        let route = Route { database, wanted, way, known, clients, any_login_as: None };
+        let route = Route { database, wanted, way, known, clients, binding: None };
         let primary = NodeAddress { node: me, address: [127, 0, 0, 1].into() };
         for (handing_over, expected) in [(None, WAITS_FOR), (Some(primary), SWITCHOVER_WAIT)] {
             let start = Instant::now();

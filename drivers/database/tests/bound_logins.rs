@@ -15,7 +15,10 @@ use scp_database::{Paths, proxy};
 use scp_host::process;
 use scp_model::{
     Epoch, Name, NodeId, ResourceId,
-    app::Binding,
+    app::{
+        Binding,
+        logins::{ClientLogin, LoginAttempt, LoginCheck, LoginPolicy, Logins},
+    },
     database::Engine,
     endpoint::{Endpoint, Endpoints, NodeAddress},
 };
@@ -34,6 +37,7 @@ struct Rig {
     dir: tempfile::TempDir,
     paths: Paths,
     endpoint: Endpoint,
+    policy: Option<LoginPolicy>,
     port: u16,
 }
 
@@ -51,6 +55,7 @@ fn binding() -> Binding {
         accepts_any_login: true,
         former_hosts: Vec::new(),
         scheme: None,
+        logins: None,
     }
 }
 
@@ -86,7 +91,7 @@ impl Rig {
             me,
             gate_port: 0,
         }));
-        let rig = Self { dir, paths, endpoint, port };
+        let rig = Self { dir, paths, endpoint, policy: None, port };
         let log = pid.with_extension("log");
         process::start(&rig.command(script), &pid, &log).unwrap();
         while rig.run(ready).await.is_err() {
@@ -111,14 +116,78 @@ impl Rig {
     }
 
     async fn tell(&self) {
-        let endpoints =
-            Endpoints { databases: [(database(), self.endpoint.clone())].into(), ..Endpoints::default() };
+        let policies = self.policy.iter().map(|policy| (binding().user, policy.clone())).collect();
+        let endpoints = Endpoints {
+            databases: [(database(), self.endpoint.clone())].into(),
+            logins: [(database(), policies)].into(),
+            ..Endpoints::default()
+        };
         let mut stream = UnixStream::connect(self.paths.proxy_socket()).await.unwrap();
         stream
             .write_all(format!("endpoints {}\n", serde_json::to_string(&endpoints).unwrap()).as_bytes())
             .await
             .unwrap();
         stream.read_exact(&mut [0; 3]).await.unwrap();
+    }
+
+    /// Checks the policies of a binding. `client` is a command that logs in with `$U`, `$P` and `$D`, and runs `$Q`.
+    async fn check_policies(&mut self, client: &str) {
+        let attempt = |user: &str, password: &str| LoginAttempt {
+            login: Some(ClientLogin::new(user, password.as_bytes())),
+            name: None,
+        };
+        let name = |name: &str| LoginAttempt { login: None, name: Some(name.into()) };
+        let mut accepted = Logins::default();
+        [attempt("root", "stated"), attempt("open", ""), name("town")]
+            .into_iter()
+            .for_each(|part| accepted.add(part));
+        let unknown = [attempt("root", "wrong"), attempt("early", "bird"), name("town_test")].into();
+        let schemas = [binding().schema].into();
+        let policy = LoginPolicy {
+            app: database(),
+            check: LoginCheck::Installer,
+            accepted,
+            unknown,
+            is_scanned: true,
+            schemas,
+        };
+        self.policy = Some(policy.clone());
+        self.tell().await;
+
+        let script = |login: &str, query: &str| format!("{login} Q='{query}'; {client}");
+        let own = format!("U=app P='{PASSWORD}' D=town");
+        let rows = [
+            ("U=early P=bird D=town", "SELECT 1", true),
+            ("U=blog P=typed D=blog", "CREATE TABLE t (n int)", true),
+            ("U=blog P=typed D=blog", "SELECT * FROM t", true),
+            ("U=root P=stated D=town", "SELECT * FROM t", true),
+            ("U=open P= D=shop", "SELECT * FROM t", true),
+            (own.as_str(), "SELECT * FROM t", true),
+            ("U=early P=bird D=town", "SELECT 1", false),
+            ("U=root P=wrong D=town", "SELECT 1", false),
+            ("U=root P=stated D=town_test", "SELECT 1", false),
+        ];
+        for (login, query, is_admitted) in rows {
+            let outcome = self.run(&script(login, query)).await;
+            assert_eq!(outcome.is_ok(), is_admitted, "{login}: {outcome:?}");
+        }
+        let seen =
+            proxy::seen_logins(&self.paths, Duration::ZERO).await.unwrap().remove(&database()).unwrap();
+        assert_eq!(seen.attempts, policy.unknown);
+        assert_eq!(seen.installed.logins, [ClientLogin::new("blog", b"typed")].into());
+        assert_eq!(seen.installed.names, ["blog".to_owned()].into());
+
+        self.policy = Some(LoginPolicy { check: LoginCheck::Observed, ..policy.clone() });
+        self.tell().await;
+        self.run(&script("U=root P=other D=town", "SELECT * FROM t")).await.unwrap();
+        let seen =
+            proxy::seen_logins(&self.paths, Duration::ZERO).await.unwrap().remove(&database()).unwrap();
+        assert_eq!(
+            seen.attempts,
+            [LoginAttempt { name: Some("town".into()), ..attempt("root", "other") }].into()
+        );
+        self.policy = Some(policy);
+        self.tell().await;
     }
 
     /// Relays a Unix socket to the proxy with this binding, as an instance's supervisor does.
@@ -185,8 +254,15 @@ $pdo = new PDO("mysql:unix_socket=any", "someone", "something");
 echo " ", $pdo->query("SELECT DATABASE()")->fetchColumn();
 "#;
 
+const PHP_AFTER_LOGIN: &str = r#"
+mysqli_report(MYSQLI_REPORT_OFF);
+$db = new mysqli("localhost", "root", "stated", "", 0, "strict");
+echo json_encode([$db->select_db("town"), $db->select_db("town_test"), $db->query("USE town_test"),
+    $db->change_user("root", "stated", "town"), $db->change_user("root", "wrong", "town")]);
+"#;
+
 #[tokio::test]
-async fn any_login_to_mariadb_stands_for_the_bound_one() {
+async fn admitted_logins_to_mariadb_stand_for_the_bound_one() {
     let verifier = format!("*{}", data_encoding::HEXUPPER.encode(&Sha1::digest(Sha1::digest(PASSWORD))));
     let start = r#"options="--no-defaults --datadir=$PWD/data --user=root --innodb-log-file-size=4M"
         mariadb-install-db $options --skip-test-db
@@ -217,10 +293,16 @@ async fn any_login_to_mariadb_stands_for_the_bound_one() {
         rig.identity_after_switchover("exec mariadb -S any -u root -Nn market", query).await,
         "app/shop"
     );
+
+    rig.check_policies(r#"MYSQL_PWD=$P mariadb -S strict -u $U -e "$Q" $D"#).await;
+    assert_eq!(
+        rig.run(&format!("php -r '{PHP_AFTER_LOGIN}'")).await.unwrap(),
+        "[true,false,false,true,false]"
+    );
 }
 
 #[tokio::test]
-async fn any_login_to_postgres_stands_for_the_bound_one() {
+async fn admitted_logins_to_postgres_stand_for_the_bound_one() {
     let verifier = postgres_protocol::password::scram_sha_256(PASSWORD.as_bytes());
     let start = r#"run="setpriv --reuid=postgres --regid=postgres --clear-groups $(ls -d /usr/lib/postgresql/*/bin | tail -1)"
         $run/initdb --no-sync --auth-local=trust --auth-host=scram-sha-256 data
@@ -244,4 +326,6 @@ async fn any_login_to_postgres_stands_for_the_bound_one() {
     let query = "SELECT concat_ws('/', pg_backend_pid(), user, current_database())";
     let client = format!("exec {psql} -p 1 -w -U postgres market");
     assert_eq!(rig.identity_after_switchover(&client, query).await, "app/shop");
+
+    rig.check_policies(&format!(r#"PGPASSWORD=$P {psql} -w -p 2 -U $U -c "$Q" $D"#)).await;
 }

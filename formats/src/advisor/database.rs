@@ -220,14 +220,7 @@ impl Engines {
         let moves = product.name == SQLITE && self.has_mapper && !stays;
         let engine = product.engine.or(moves.then_some(Engine::Postgres));
         if let (Some(engine), None) = (engine, &settings.databases) {
-            let has_login = findings.has(Subject::Login)
-                || (scope.runtime, engine) == (Some(Runtime::Php), Engine::Mysql);
-            let database = Database {
-                engine: Some(engine),
-                any_login: has_login.then_some(true),
-                ..Database::default()
-            };
-            settings.databases = Some(vec![database]);
+            settings.databases = Some(vec![Database { engine: Some(engine), ..Database::default() }]);
         }
         let is_postgres = engine == Some(Engine::Postgres);
         let extensions = findings.extensions.iter().filter(|_| is_postgres).cloned().collect();

@@ -38,9 +38,9 @@ const PASSWORD_WORDS: [&str; 10] = [
 ];
 const ON_THE_PRESENT_SERVER: &str =
     "Change it on the present server. A managed database gets a password of its own";
-const SETTINGS_FILES: [&str; 9] =
+pub(crate) const SETTINGS_FILES: [&str; 9] =
     ["conf", "setting", "database", "db", "conn", "conex", ".env", "context.xml", "persistence"];
-const SAMPLES: [&str; 6] = ["schema", "sample", "example", ".dist", "default", "template"];
+pub(crate) const SAMPLES: [&str; 6] = ["schema", "sample", "example", ".dist", "default", "template"];
 const DATABASE_WORDS: [&str; 9] =
     ["db", "bd", "database", "mysql", "pg", "postgres", "jdbc", "datasource", "sql"];
 /// How far back to search for the service to which a setting named only `host` belongs.
@@ -76,7 +76,7 @@ static IS_DATABASE_CODE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"mysqli?_p?connect|new\s+(?:mysqli|PDO)\b"));
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Service {
+pub(crate) enum Service {
     Database,
     Mail,
     Other,
@@ -94,7 +94,7 @@ pub(super) fn is_hash_of_default(hash: &str) -> bool {
         .is_some_and(|start| DEFAULT_HASHES.split_whitespace().any(|known| known.eq_ignore_ascii_case(start)))
 }
 
-pub(super) fn is_password_name(name: &str) -> bool {
+pub(crate) fn is_password_name(name: &str) -> bool {
     let words = personal::words(name);
     let joined = words.concat();
     let joined = joined.strip_suffix("hash").unwrap_or(&joined);
@@ -187,7 +187,7 @@ impl Report<'_> {
             let name = personal::words(key).concat();
             let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
             if is_password_name(key) {
-                match self.service(offset, key) {
+                match service(source, offset, key) {
                     Service::Database => self.password(offset, value),
                     _ if is_default(value) && !name.ends_with(&value.to_lowercase()) => {
                         let message = format!(
@@ -200,36 +200,16 @@ impl Report<'_> {
                     _ => {}
                 }
             } else if ends_with(&["host", "hostname", "server", "servername", "servidor"]) {
-                match self.service(offset, key) {
+                match service(source, offset, key) {
                     Service::Database => self.host(offset, value),
                     Service::Mail => self.mail_server(offset, value),
                     Service::Other => {}
                 }
             } else if ends_with(&["user", "username", "usuario", "utilizador"])
-                && self.service(offset, key) == Service::Database
+                && service(source, offset, key) == Service::Database
             {
                 self.user(offset, value);
             }
-        }
-    }
-
-    /// Identifies the service by the setting's name, or else by the text before it.
-    fn service(&self, offset: usize, key: &str) -> Service {
-        let words = personal::words(key);
-        let has = |stems: &[&str]| words.iter().any(|word| stems.iter().any(|stem| word.starts_with(stem)));
-        if has(&["smtp", "mail", "email"]) {
-            return Service::Mail;
-        } else if has(&DATABASE_WORDS) {
-            return Service::Database;
-        } else if words.len() > 1 && !words.concat().ends_with("name") {
-            return Service::Other;
-        }
-        match CONTEXT.captures_iter(before(&self.source.text, offset, CONTEXT_BYTES)).last() {
-            Some(context) if context.get(1).is_some() => Service::Mail,
-            Some(context) if context.get(2).is_some() => Service::Other,
-            Some(_) => Service::Database,
-            None if IS_DATABASE_CODE.is_match(&self.source.code) => Service::Database,
-            None => Service::Other,
         }
     }
 
@@ -294,6 +274,26 @@ impl Report<'_> {
             ),
         };
         self.add(offset, observation);
+    }
+}
+
+/// Identifies the service by the setting's name, or else by the text before it.
+pub(crate) fn service(source: &Source<'_>, offset: usize, key: &str) -> Service {
+    let words = personal::words(key);
+    let has = |stems: &[&str]| words.iter().any(|word| stems.iter().any(|stem| word.starts_with(stem)));
+    if has(&["smtp", "mail", "email"]) {
+        return Service::Mail;
+    } else if has(&DATABASE_WORDS) {
+        return Service::Database;
+    } else if words.len() > 1 && !words.concat().ends_with("name") {
+        return Service::Other;
+    }
+    match CONTEXT.captures_iter(before(&source.text, offset, CONTEXT_BYTES)).last() {
+        Some(context) if context.get(1).is_some() => Service::Mail,
+        Some(context) if context.get(2).is_some() => Service::Other,
+        Some(_) => Service::Database,
+        None if IS_DATABASE_CODE.is_match(&source.code) => Service::Database,
+        None => Service::Other,
     }
 }
 

@@ -17,7 +17,7 @@ mod database;
 mod dependencies;
 mod dump;
 mod habits;
-mod logins;
+pub(crate) mod logins;
 mod native;
 mod page;
 mod personal;

@@ -97,8 +97,9 @@ impl Prepared {
     fn compose(&mut self, before: Option<&v1::App>) -> Result<()> {
         let options = &self.stated.compose;
         let name = self.stated.name.as_ref().or(self.default_name.as_ref()).map_or("app", Name::as_str);
-        let mut project = super::read(&|file| self.project_file(file), name, options)?;
-        let databases = project.replace_databases(options, before, &|path| self.has_files(path));
+        let read_file = |file: &str| self.project_file(file);
+        let mut project = super::read(&read_file, name, options)?;
+        let databases = project.replace_databases(options, before, &|path| self.has_files(path), &read_file);
         let web = options.web.as_ref().or_else(|| before.filter(|_| !options.reset)?.stated.get(WEB_KEY));
         project.is_staff_only = self.is_staff_only(before);
         project.route(web.map(String::as_str), before);

@@ -15,7 +15,7 @@ use scp_model::{
 };
 
 use super::{
-    Project, Service,
+    Project, ReadFile, Service,
     mounts::{PACKAGE, TMPFS},
     scalars::split_tag,
 };
@@ -40,6 +40,7 @@ pub struct StockDatabase {
     pub extension: Option<String>,
     pub locale: Option<String>,
     pub settings: Vec<(String, String)>,
+    pub logins: Vec<v1::StatedLogin>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -101,6 +102,43 @@ impl Service {
             .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::names::is_reserved(it))
     }
 
+    /// The value of a variable, or the contents of the mounted file that its `_FILE` variant names.
+    fn secret(&self, names: &[&str], read_file: ReadFile<'_>) -> Option<String> {
+        let from_file = |name: &&str| {
+            let mount = self.spec.mounts.get(self.env.get(&format!("{name}_FILE"))?)?;
+            let bytes = read_file(&mount.source).ok()??;
+            Some(String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned())
+        };
+        self.variable(names).cloned().or_else(|| names.iter().find_map(from_file))
+    }
+
+    /// The logins that the container image creates.
+    fn logins(&self, engine: Engine, read_file: ReadFile<'_>) -> Vec<v1::StatedLogin> {
+        let secret = |names: &[&str]| self.secret(names, read_file);
+        if engine == Engine::Postgres {
+            let user = secret(&["POSTGRES_USER"]).unwrap_or_else(|| "postgres".into());
+            let is_trusted =
+                self.variable(&["POSTGRES_HOST_AUTH_METHOD"]).is_some_and(|method| method == "trust");
+            let password = if is_trusted { Some(String::new()) } else { secret(&["POSTGRES_PASSWORD"]) };
+            let database = secret(&["POSTGRES_DB"]).or_else(|| Some(user.clone()));
+            return password
+                .map(|password| v1::StatedLogin { user, password, database })
+                .into_iter()
+                .collect();
+        }
+
+        let allows_empty =
+            self.variable(&["MARIADB_ALLOW_EMPTY_ROOT_PASSWORD", "MYSQL_ALLOW_EMPTY_PASSWORD"]);
+        let root_password =
+            secret(&["MARIADB_ROOT_PASSWORD", "MYSQL_ROOT_PASSWORD"]).or(allows_empty.map(|_| String::new()));
+        let root = root_password.map(|password| ("root".to_owned(), password));
+        let own =
+            secret(&["MARIADB_USER", "MYSQL_USER"]).zip(secret(&["MARIADB_PASSWORD", "MYSQL_PASSWORD"]));
+        let database = secret(&["MARIADB_DATABASE", "MYSQL_DATABASE"]);
+        let login = |(user, password)| v1::StatedLogin { user, password, database: database.clone() };
+        own.into_iter().chain(root).map(login).collect()
+    }
+
     /// The oldest managed version that can replace the image's version. Software for PostgreSQL 11 may read
     /// catalogs that 12 dropped.
     fn version(&self, engine: Engine) -> Option<&'static str> {
@@ -157,6 +195,7 @@ impl Project {
         options: &ComposeOptions,
         before: Option<&v1::App>,
         has_files: &dyn Fn(&str) -> bool,
+        read_file: ReadFile<'_>,
     ) -> Databases {
         let mut all = Databases {
             record: before.map(|it| it.stated.clone()).unwrap_or_default(),
@@ -181,7 +220,7 @@ impl Project {
                 let message = format!("an application has only one managed {}", engine.product());
                 self.report.refuse(&service.place, message, "Name the other service with --container-db");
             }
-            all.managed.push(managed(service, engine, before));
+            all.managed.push(managed(service, engine, before, read_file));
             all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
         }
         self.services.retain(|name, _| !all.hosts.contains(name));
@@ -335,7 +374,7 @@ impl Project {
     }
 }
 
-fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Database {
+fn managed(service: &Service, engine: Engine, before: Option<&v1::App>, read_file: ReadFile<'_>) -> Database {
     let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
     let stock = StockDatabase {
@@ -346,6 +385,7 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Datab
         // Match the official image, which sorts by en_US.utf8.
         locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
         settings: settings.collect(),
+        logins: service.logins(engine, read_file),
     };
-    Database { engine: Some(engine), any_login: Some(true), stock, ..Database::default() }
+    Database { engine: Some(engine), stock, ..Database::default() }
 }

@@ -110,6 +110,16 @@ impl Plan {
         total_memory_mib(&self.program, default, before)
     }
 
+    /// Lets a replaced service's database accept any login while some servers have release 0.4, which cannot check others.
+    pub(super) fn select_database_logins(&mut self, city: &v1::AppSettings) {
+        if self.is_composed() && !city.checks_logins {
+            for database in self.settings.databases.iter_mut().flatten() {
+                database.stock.logins.clear();
+                database.any_login = Some(true);
+            }
+        }
+    }
+
     /// Chooses the versions of new databases. The city's default is preferred if it is new enough, since the
     /// servers already have it.
     pub(super) fn select_database_versions(&mut self, city: &v1::AppSettings) {

@@ -48,6 +48,8 @@ pub struct WantedDatabase {
     /// The application's database user. Default: one that is named after the application.
     pub user: Option<String>,
     pub any_login: Option<bool>,
+    /// The logins of the Compose service that the database replaces.
+    pub logins: Vec<v1::StatedLogin>,
     pub scheme: Option<String>,
     /// Memory of a newly created database.
     pub memory_mib: Option<u64>,
@@ -161,6 +163,7 @@ impl<'a> Owner<'a> {
                 name: named.or_else(unnamed).unwrap_or_default(),
                 engine: it.engine,
                 any_login: it.any_login,
+                logins: it.stock.logins.clone(),
                 scheme: it.scheme.clone(),
                 schema: it.stock.schema.clone(),
                 version: it.stock.version.clone(),
@@ -251,7 +254,6 @@ impl<'a> Owner<'a> {
             settings: wanted.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             ..DatabaseChange::default()
         };
-        let is_legacy = self.is_php && spec.engine == Engine::Mysql.word();
         let (own, password) =
             user.clone().filter(|_| bound.is_none()).map(|it| (it.name, it.password)).unzip();
         let bind = AppBind {
@@ -259,7 +261,8 @@ impl<'a> Owner<'a> {
             user: own,
             password,
             schema: Some(schema.clone()),
-            any_login: wanted.any_login.or(bound.is_none().then_some(is_legacy)),
+            any_login: wanted.any_login,
+            logins: wanted.logins.clone(),
             scheme: wanted.scheme.clone(),
         };
         Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }

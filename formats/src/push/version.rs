@@ -22,6 +22,7 @@ impl Plan {
         before: Option<&v1::App>,
         city: &v1::AppSettings,
     ) -> Result<(), Refusal> {
+        self.select_database_logins(city);
         if before.is_none() {
             self.select_database_versions(city);
         }

@@ -145,7 +145,7 @@ fn only_mounted_files_of_the_folder_are_read_and_expansion_is_bounded() {
 
 #[test]
 fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
-    const MANAGED: &str = "database_hosts:[db] & any_login:true";
+    const MANAGED: &str = "database_hosts:[db] & any_login:null";
     const CONTAINER: &str = "stays a container & !database_hosts & !error";
     let rows = [
         ("web 'depends_on: [db]'; db db postgres:16.2-alpine", "version:17 & schema:desk & depends_on:{}"),

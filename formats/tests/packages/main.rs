@@ -7,6 +7,7 @@ mod configuration;
 mod descriptors;
 mod detection;
 mod later;
+mod logins;
 mod plans;
 mod private;
 mod properties;

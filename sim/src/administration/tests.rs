@@ -30,6 +30,8 @@ played! {
     // Reports about snapshots in the replicas are not simulated: the state's tests and the CLI test table `snapshots` cover them.
     city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
+    // Not simulated. The state's golden tests cover this command, as does the CLI test table `apps` on real servers.
+    logins: NoteLogins;
     // The simulation in `scp-keys` covers these commands, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
     // Not simulated. The state's golden tests cover these commands, as does the CLI test table `erasure` on real servers.

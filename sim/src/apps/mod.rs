@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Command, ImageId, Kind, NodeId, ResourceId, ResourceKey, Subject,
-    app::{App, CronJob, Mount, Program, Scale, Template},
+    app::{App, CronJob, Mount, Program, Scale, Template, logins::Logins},
     command::{
         CancelTask, ChangeResource, CreateArchive, CreateResource, DeleteResource, MoveToTrash,
         RestoreFromTrash, RunTask,
@@ -74,6 +74,7 @@ impl Applications {
                 groups: None,
                 cron: rng.chance(300).then(|| (name("often"), job)).into_iter().collect(),
                 publication: None,
+                logins: Logins::default(),
             }));
         }
         let app = *rng.pick(&self.apps.keys().copied().collect::<Vec<_>>());

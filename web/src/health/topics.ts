@@ -41,6 +41,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^(partner_backup|hosted_vault)/, BACKUPS, "partner-backups", "backups"],
   [/^backups?_/, BACKUPS, "backups/checking-it", "backups"],
   [/^vm_/, "A VM needs attention", "vms", "vms"],
+  [/^any_login/, APP, "database-logins/bindings-of-release-04", "apps"],
   [/private|exposed/, APP, "applications/private-files", "apps"],
   [/^app_/, APP, "applications/troubleshooting", "apps"],
   [/^database_(under|unavailable)/, DATABASE, "databases/when-a-server-is-lost", "databases"],

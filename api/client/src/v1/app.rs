@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use super::app_program::{AppClosedPath, AppProgram, AppServing};
-use super::{AppOrigin, AppOriginSet, AppServiceStatus, Reference, StaffOnly, Time};
+use super::{
+    AppLogins, AppOrigin, AppOriginSet, AppServiceStatus, BindingLogin, Reference, StaffOnly, StatedLogin,
+    Time,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
@@ -75,6 +78,8 @@ pub struct App {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<AppServiceStatus>,
     pub databases: Vec<AppDatabase>,
+    #[serde(default)]
+    pub logins: AppLogins,
     pub mounts: Vec<AppMount>,
     /// The share with everything that a persistent application writes. If absent, only the application's
     /// mounts outlast an instance.
@@ -170,7 +175,7 @@ pub struct AppTask {
     pub created_at: Time,
 }
 
-/// A bound database. Its password is in the application's environment only.
+/// A bound database. Members of the project read its password at `/v1/apps/{name}/env`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppDatabase {
     pub database: Reference,
@@ -193,6 +198,10 @@ pub struct AppBind {
     pub schema: Option<String>,
     /// Whether any login at `localhost` in the sandbox is mapped to this one.
     pub any_login: Option<bool>,
+    /// The only further logins that are mapped to this one. By default, the application's files and variables
+    /// state them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<StatedLogin>,
     /// URL scheme of `DATABASE_URL`; empty for the default.
     pub scheme: Option<String>,
 }
@@ -272,6 +281,12 @@ pub struct AppChange {
     pub bind: Vec<AppBind>,
     /// Ids or names of the databases to unbind.
     pub unbind: Vec<String>,
+    /// The numbers of unknown logins that stand for the bindings' own from now on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub accept_logins: Vec<u64>,
+    /// Users and database names that were accepted, or that an installer has used, and are refused from now on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forget_logins: Vec<String>,
     /// Replaces all mounts.
     pub mounts: Option<Vec<AppMount>>,
     /// Id or name of a share: the application becomes persistent, by default with one instance. Empty: it becomes
@@ -310,6 +325,9 @@ pub struct AppChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppEnv {
     pub env: BTreeMap<String, String>,
+    /// The logins of the bindings.
+    #[serde(default)]
+    pub databases: Vec<BindingLogin>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

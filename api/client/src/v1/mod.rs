@@ -9,6 +9,7 @@
 pub mod alert;
 pub mod annotation;
 pub mod app;
+pub mod app_login;
 mod app_program;
 pub mod app_service;
 pub mod approval;
@@ -75,9 +76,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, app_service::*, approval::*, audit::*, backup::*, backup_files::*,
-    backup_target::*, batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*,
-    encryption::*, erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
+    alert::*, annotation::*, app::*, app_login::*, app_service::*, approval::*, audit::*, backup::*,
+    backup_files::*, backup_target::*, batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*,
+    egress::*, encryption::*, erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
     join_approval::*, keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*,
     package::*, problem::*, processing::*, project_export::*, provider::*, recovery::*, residency::*,
     resource::*, restore::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*,

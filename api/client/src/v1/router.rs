@@ -205,6 +205,9 @@ pub struct CertificateCreate {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppSettings {
+    /// Whether all servers can check the database logins that applications state.
+    #[serde(default)]
+    pub checks_logins: bool,
     /// Parent domain of every application's host name.
     pub domain: String,
     /// The certificate for the names below `domain`; if absent, the city's CA issues one.

@@ -45,6 +45,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     });
     let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
     let mut status = status(call.cluster(), &call.state, reading, audience).await;
+    status.warnings.extend(any_logins(&call));
     if !nodes_shown {
         status.nodes.clear();
         let is_own = |project: Option<_>| {
@@ -59,4 +60,14 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let answer = call.ok(&status)?;
     debug_assert!(answer.headers().contains_key(AGE_MS), "an answer says how old it is");
     Ok(answer)
+}
+
+/// Warns of applications whose database accepts any login: all of them for a caller who sees nodes, and otherwise the caller's own.
+fn any_logins(call: &Call) -> Vec<v1::Warning> {
+    let sees_all = call.allowed(Action::NodeRead, Scope::City);
+    let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));
+    let apps: Vec<_> =
+        call.state.apps().filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
+    let names = if sees_all { call.names() } else { view::Names::Told };
+    view::app_logins::any_login_warnings(&call.state, &apps, names)
 }

@@ -16,7 +16,7 @@ use scp_state::{State, apps::AppRecord};
 use super::node_reference;
 use crate::v1;
 
-fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
+pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
     let name = state.name_of(Subject::Resource(ResourceKey { kind, id }));
     v1::Reference { id: id.to_string(), name: name.map_or_else(|| id.to_string(), ToString::to_string) }
 }
@@ -38,6 +38,7 @@ fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
     root.filter(|root| super::runtimes::is_end_of_life(state, root))
         .map(|root| format!("{root} gets no security updates any more"))
         .into_iter()
+        .chain(super::app_logins::unknown_logins(state, record))
         .collect()
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         engine: engine.word().into(),
         user: it.user.to_string(),
         schema: it.schema.to_string(),
-        any_login: it.accepts_any_login,
+        any_login: record.accepts_any_login(*engine, it),
         scheme: it.scheme.clone(),
     });
     let mounts = template.mounts.iter().map(|it| v1::AppMount {
@@ -99,6 +100,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         instances: status.instances.iter().map(|(epoch, it)| instance(state, *epoch, it)).collect(),
         services: super::app_services(record, &[]),
         databases: databases.collect(),
+        logins: super::app_logins::logins(state, record),
         mounts: mounts.collect(),
         persistent_share: template
             .persistence
@@ -285,6 +287,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         .into_iter()
         .filter_map(|(name, url)| Some((name.into(), LoginUrl::read(url.as_ref()?).masked_login())));
     v1::AppSettings {
+        checks_logins: state.level >= scp_model::Level::FIFTH,
         domain: settings.domain.clone(),
         wildcard: super::certificates::wildcard(settings, now),
         http_port: settings.http_port,

@@ -221,6 +221,7 @@ fn verb(command: &Command) -> &'static str {
         Command::StepApp(_) => "roll out",
         Command::RunTask(_) => "run task of",
         Command::CancelTask(_) => "cancel task of",
+        Command::NoteLogins(_) => "record database logins of",
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
         Command::ChangeDirectory(it) => if it.entry.is_none() { "delete" } else { it.version.map_or("create", |_| "change") },

@@ -2,6 +2,7 @@
 
 mod access;
 mod app;
+pub(crate) mod app_logins;
 mod app_notices;
 mod app_service;
 pub(crate) mod approvals;

@@ -5,6 +5,7 @@ mod catalog;
 mod change;
 mod compose;
 mod env;
+mod login;
 pub(super) mod logs;
 mod persistent;
 mod pipe;
@@ -72,6 +73,9 @@ pub enum Command {
     /// List its environment variables, or change them, which rolls out a release
     #[command(visible_alias = "config")]
     Env(env::Args),
+    /// The logins with which it reaches its databases
+    #[command(subcommand)]
+    Login(login::Command),
     /// Its releases, the oldest first
     Releases(Named),
     /// Save the package of a release to a file
@@ -132,6 +136,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Change(command) => change::run(command, app).await,
         Command::Persistent(command) => persistent::run(command, app).await,
         Command::Env(args) => env::run(args, app).await,
+        Command::Login(command) => login::run(command, app).await,
         Command::Releases(Named { name }) => {
             app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
         }

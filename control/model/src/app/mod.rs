@@ -8,6 +8,7 @@
 //! | this one | what users ask for |
 //! | [`status`] | releases and instances, as the state stores them |
 //! | [`order`] | what an agent orders from the driver, and what the driver reports |
+//! | [`logins`] | the database logins that it may use |
 //! | [`persistence`] | the files of a persistent application |
 //! | [`publication`] | a release in the catalog, and the origin of an installed one |
 //! | [`pull`] | an image that a build fetches from a registry |
@@ -16,6 +17,7 @@
 //! | [`settings`] | what an administrator sets once for the city |
 
 pub mod cron;
+pub mod logins;
 pub mod order;
 pub mod persistence;
 pub mod publication;
@@ -72,6 +74,9 @@ pub struct App {
     pub groups: Option<BTreeSet<ResourceId>>,
     pub cron: BTreeMap<Name, CronJob>,
     pub publication: Option<Box<publication::Publication>>,
+    /// The database logins and names that an installer has used, or that a user has accepted.
+    #[serde(default, with = "Since::<5>")]
+    pub logins: logins::Logins,
 }
 
 impl App {
@@ -86,6 +91,7 @@ impl App {
             groups: None,
             cron: BTreeMap::new(),
             publication: None,
+            logins: logins::Logins::default(),
         }
     }
 }
@@ -386,4 +392,8 @@ pub struct Binding {
     /// the sandbox, host names in this list resolve to `localhost`, and IP addresses are made unreachable.
     #[serde(default, with = "Since::<4>")]
     pub former_hosts: Vec<String>,
+    /// The logins of the Compose service that the database replaces; otherwise empty. `None` selects the behaviour of
+    /// release 0.4, in which `accepts_any_login` may have been a default.
+    #[serde(default, with = "Since::<5>")]
+    pub logins: Option<logins::Logins>,
 }

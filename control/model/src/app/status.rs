@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Template, order::InstanceRun};
+use super::{Template, logins::LoginStatus, order::InstanceRun};
 use crate::{Epoch, ImageId, Name, NodeId, ResourceId, Resources, Since, Timestamp};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,8 @@ pub struct AppStatus {
     pub cron_handled: BTreeMap<Name, Timestamp>,
     /// Failed starts of the live release's instances since the last successful one.
     pub failures: Option<Failures>,
+    #[serde(default, with = "Since::<5>")]
+    pub logins: LoginStatus,
 }
 
 impl AppStatus {

@@ -1,10 +1,15 @@
 //! Applications, shares and the router. Users create and change applications as [resources](super::resource).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp,
-    app::status::Job,
+    app::{
+        logins::{LoginScan, SeenLogins},
+        status::Job,
+    },
     image::{ImageContent, Visibility},
 };
 
@@ -99,4 +104,15 @@ pub struct ServeShare {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveRouterAddress {
     pub node: NodeId,
+}
+
+/// Records what a node's database proxy has seen of an application's logins, and what its instances' files state. Ends the
+/// observation of a binding of release 0.4 if that is safe. Refused if it has too many logins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteLogins {
+    pub node: NodeId,
+    pub app: ResourceId,
+    /// By the number of the release.
+    pub scans: BTreeMap<u64, LoginScan>,
+    pub seen: SeenLogins,
 }

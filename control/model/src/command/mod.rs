@@ -198,6 +198,7 @@ commands! {
         ChangeLogins(Box<ChangeLogins>) = 243,
         ChangeTarget(Box<ChangeTarget>) = 245,
         ReportTarget(Box<ReportTarget>) = 246,
+        NoteLogins(Box<NoteLogins>) = 247,
         ResumeApiToken(ResumeApiToken) = 249,
     }
 }

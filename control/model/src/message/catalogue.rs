@@ -36,6 +36,9 @@ catalogue! {
     firmware_needs_stop(vm) = "is restored only while the VM is stopped: scpctl vm stop {vm} --wait";
     shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
 
+    // Logins of applications at their databases.
+    too_many_database_logins(limit) = "database logins of one application: at most {limit}";
+
     // Mail.
     mail_queue_stuck(node, error) = "the mail queue on {node} is stuck: {error}";
 

@@ -5,7 +5,7 @@
 //! - When a release fails, the template is that of the live release again, so the next change starts from what works.
 //! - A release command and a task run once at most.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
     Epoch, EventKind, Kind, Name, Rejection, ResourceId, ResourceKey, Subject, Timestamp,
@@ -113,6 +113,7 @@ impl Change<'_> {
         if status.newest().or(failed).is_none_or(|release| release.template != app.template) {
             self.create_release(id, app.template);
         }
+        self.record_unknown_attempts(id, &BTreeSet::new());
         let groups = app.groups.unwrap_or_default();
         for id in ports {
             let port = self.state.spec_of::<Port>(id).filter(|port| port.groups != groups).cloned();

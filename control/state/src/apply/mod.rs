@@ -39,6 +39,7 @@ mod annotate;
 mod api_token;
 mod app;
 mod app_instance;
+mod app_logins;
 mod app_step;
 mod approval;
 mod archive;
@@ -321,7 +322,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RegisterImage FillImage ChangeDirectory ChangeLogins
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
-        RecordVmSnapshot ControlVm CreateArchive StepApp RunTask
+        RecordVmSnapshot ControlVm CreateArchive StepApp RunTask NoteLogins
     }
 }
 

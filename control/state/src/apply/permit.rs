@@ -81,6 +81,7 @@ fn speaker(command: &Command) -> Speaker {
         },
         Command::ChangeTarget(_) => Speaker::Owner,
         Command::ReportTarget(report) => Speaker::Only(report.node),
+        Command::NoteLogins(note) => Speaker::Only(note.node),
         Command::ReportVault(report) => Speaker::Only(report.node),
         Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
         Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)

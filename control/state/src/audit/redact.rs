@@ -2,7 +2,7 @@
 //!
 //! | from level | what | becomes |
 //! |---|---|---|
-//! | any | TOTP secrets, wrapped keys, a directory entry's blob, an identity provider's secret, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors | empty |
+//! | any | TOTP secrets, wrapped keys, a directory entry's blob, an identity provider's secret, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors, the database logins that a node has seen | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
 //! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
 //!
@@ -16,7 +16,7 @@ use scp_model::{
     annotation::AnnotationChange,
     app::{App, CronJob, Program, settings::AppSettings},
     backup_target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
-    command::{Amend, ChangeDirectory, ChangeLogins, ChangeOperation, SealSecrets, SetTotp},
+    command::{Amend, ChangeDirectory, ChangeLogins, ChangeOperation, NoteLogins, SealSecrets, SetTotp},
     keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
     released::url::without_login,
@@ -87,6 +87,10 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             let mut add = add.clone();
             add.key.wrapped = Wrapped::default();
             Some(Command::AddProjectKey(add))
+        }
+        Command::NoteLogins(note) => {
+            let (scans, seen) = Default::default();
+            Some(Command::NoteLogins(Box::new(NoteLogins { scans, seen, ..**note })))
         }
         Command::ChangeTarget(it) => emptied_target(it.clone()).map(Command::ChangeTarget),
         Command::ReportTarget(it) => emptied_backup_report(it.clone()).map(Command::ReportTarget),
@@ -211,6 +215,14 @@ impl Digester {
     fn app(self, app: &mut App) {
         app.template.env.values_mut().for_each(|value| self.text(value));
         app.template.databases.values_mut().for_each(|binding| self.text(&mut binding.password));
+        let stated = app.template.databases.values_mut().filter_map(|binding| binding.logins.as_mut());
+        for all in stated.chain([&mut app.logins]) {
+            let redacted = std::mem::take(&mut all.logins).into_iter().map(|mut login| {
+                self.text(&mut login.fingerprint);
+                login
+            });
+            all.logins = redacted.collect();
+        }
         self.commands(&mut app.template.program, &mut app.cron);
         if let Some(publication) = &mut app.publication {
             self.commands(&mut publication.program, &mut publication.cron);

@@ -14,6 +14,7 @@ use scp_model::{
 pub(crate) fn is_routine(proposal: &Proposal) -> bool {
     match (proposal.actor, &proposal.command) {
         (Actor::Node(_), Command::Report(batch)) => batch.reports.iter().all(is_progress),
+        (Actor::Node(_), Command::NoteLogins(note)) => note.seen.installed.is_empty(),
         (Actor::Leader(_), Command::StepApp(it)) => {
             matches!(it.step, AppStep::RunCron { .. } | AppStep::Place { job: Job::Task(_), .. })
         }

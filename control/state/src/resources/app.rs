@@ -7,6 +7,7 @@ use scp_model::{
     app::{
         App, INSTANCES_MAX, Program, Scale, Template,
         cron::{Schedule, split_zone},
+        logins::{LOGINS_MAX, Logins},
         persistence::FileAccess,
         publication::Publication,
     },
@@ -50,6 +51,10 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
         }
     }
     cron(state.level, &asked)?;
+    let stated = asked.template.databases.values().filter_map(|binding| binding.logins.as_ref());
+    if !stated.chain([&asked.logins]).all(Logins::is_within_limit) {
+        return Err(message::too_many_database_logins(LOGINS_MAX).limit_reached());
+    }
     if before.is_none_or(|before| before.publication != asked.publication) {
         asked.publication.iter().try_for_each(|it| publication(state, draft, it))?;
     }

@@ -4,6 +4,7 @@
 mod archive;
 pub(crate) mod image;
 mod local;
+mod logins;
 pub(crate) mod merge;
 mod share;
 mod take_over;
@@ -30,6 +31,7 @@ use scp_package::{private::is_private_archive, restrictions::unused_paths};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
+pub use self::logins::LoginSearch;
 pub(crate) use self::{local::AttachShare, share::MountShare, take_over::TakeOver};
 use crate::layout::Config;
 
@@ -55,6 +57,8 @@ pub(crate) enum Job {
     TakeOver(TakeOver),
     AttachShare(AttachShare),
     Merge(merge::MergeJob),
+    /// Returns the database logins that a running instance states. The path is that of its spec.
+    FindLogins(PathBuf, LoginSearch),
     /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`. Extracts the `shared` directories of a
     /// WAR beside it, to seed shares from.
     InspectWar {
@@ -108,6 +112,7 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::TakeOver(files) => files.run().map(|()| String::new()),
         Job::AttachShare(attach) => attach.run().map(|()| String::new()),
         Job::Merge(merge) => merge.run(),
+        Job::FindLogins(spec_file, search) => logins::find(&spec_file, search),
         Job::InspectWar { code, war, shared, owner } => confine(&code, owner)
             .and_then(|()| war::extract(war.as_ref(), &shared))
             .and_then(|()| war::uses_javax(war.as_ref()))

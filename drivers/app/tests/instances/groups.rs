@@ -103,6 +103,7 @@ async fn services_start_in_order_and_share_names_volumes_and_a_database() {
         accepts_any_login: true,
         former_hosts: Vec::new(),
         scheme: None,
+        logins: None,
     };
     app.order.databases.insert(Engine::Postgres, binding);
     app.order.program.database_hosts.insert("db".parse().unwrap());

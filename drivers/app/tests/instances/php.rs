@@ -127,6 +127,7 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
             accepts_any_login: true,
             former_hosts: vec!["192.0.2.7".into()],
             scheme: None,
+            logins: None,
         };
         app.order.databases.insert(engine, binding);
     }

@@ -28,7 +28,7 @@ pub async fn conversation(bytes: &[u8]) {
         way,
         known: tokio::sync::watch::channel(Arc::default()).1,
         clients: Clients::default(),
-        any_login_as: None,
+        binding: None,
     };
     let turns: Vec<&[u8]> = bytes.split(|byte| *byte == TURN).collect();
     let side =

@@ -229,7 +229,7 @@ fn xor(a: &[u8], b: &[u8]) -> Vec<u8> {
 }
 
 /// Compiles a pattern that matches SQL statements in any case and encoding.
-fn pattern(text: &str) -> regex::bytes::Regex {
+pub(crate) fn pattern(text: &str) -> regex::bytes::Regex {
     let built = regex::bytes::RegexBuilder::new(text).case_insensitive(true).unicode(false).build();
     built.expect("our patterns are valid")
 }

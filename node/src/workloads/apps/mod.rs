@@ -7,6 +7,7 @@
 //! | `staff` | checks the logins of staff-only sites for the router |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
 //! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
+//! | `logins` | finds the database logins that instances state, and records those that are refused |
 //! | `mail` | delivers the mail queue |
 //! | `mail_replicas` | copies queued mail to a second node, and takes over that of a lost node |
 //! | `build_proxy` | forwards the requests of builds to the outbound proxy |
@@ -21,6 +22,7 @@ mod acme;
 mod build_proxy;
 mod driver;
 mod iscsi;
+mod logins;
 mod mail;
 mod mail_replicas;
 mod probes;
@@ -192,6 +194,7 @@ impl Applications {
             relay: None,
         });
         core.start_service(mail_replicas::MailReplicas::new(self.clone(), proposer.clone(), fresh.clone()));
+        core.start_service(logins::DatabaseLogins::new(self.clone(), proposer.clone()));
         core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
     }
 

@@ -141,8 +141,19 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 /// The crates without I/O, clock or randomness. `PURE_MAY_USE` lists the only third-party crates that they may use.
 const PURE: [&str; 4] = ["scp-model", "scp-state", "scp-scheduler", "scp-agent"];
-const PURE_MAY_USE: [&str; 10] =
-    ["bytes", "percent-encoding", "serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
+const PURE_MAY_USE: [&str; 11] = [
+    "bytes",
+    "percent-encoding",
+    "serde",
+    "serde_json",
+    "thiserror",
+    "uuid",
+    "imbl",
+    "sha1",
+    "sha2",
+    "time",
+    "toml",
+];
 
 /// Finds dependencies that violate the layering, in the output of `cargo metadata`.
 pub fn directions(metadata: &Value) -> Findings {

@@ -43,7 +43,7 @@ const bind = (app: App) =>
       const { engine, databases } = await get<Database>(url(`/v1/databases/${name}`, { project }));
       // A restored copy takes its original's place with the same options.
       const old = app.databases.find((it) => it.engine === engine);
-      const any_login = old?.any_login ?? (app.program.runtime === "php" && engine === "mysql");
+      const any_login = old?.any_login;
       const database = { name, any_login, scheme: old?.scheme, schema: databases.find((it) => it === old?.schema) };
       const push = { name: app.name, project, databases: [database] } satisfies Api["AppPush"];
       await operate("/v1/operations", { push }, context);

@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod capacity;
 pub(super) mod catalog;
 pub(crate) mod deploy;
+mod logins;
 pub(super) mod package;
 mod region;
 pub(crate) mod revert;
@@ -12,10 +13,10 @@ mod services;
 pub(super) mod settings;
 pub(super) mod stage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use scp_model::{
-    ImageId, Kind, Level, Name,
+    ImageId, Kind, Level, Name, ResourceId,
     app::{
         App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
         persistence::{Conflicts, FileAccess, Persistence},
@@ -91,6 +92,18 @@ impl Served for App {
         }
         Some(Spec::App(app))
     }
+
+    fn changed_by_id(
+        &self,
+        id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        let Spec::App(mut app) = self.changed(look, body, invalid)? else { return None };
+        logins::change(look.state.app(id)?, &mut app, body, invalid);
+        Some(Spec::App(app))
+    }
 }
 
 impl Made for App {
@@ -111,9 +124,7 @@ impl Made for App {
         invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
         let template =
             Template { region: look.state.region(), ..Template::new(ImageId::default(), MEMORY_MIB) };
-        let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
-        Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
-            .changed(look, &body.settings, invalid)
+        Self { network, ..Self::new(template) }.changed(look, &body.settings, invalid)
     }
 }
 
@@ -289,12 +300,14 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
         "bind.scheme",
         "is a URL scheme such as postgres or mysql+pymysql",
     );
+    let logins = logins::of_binding(look.state, asked, before, template.databases.get(&database.engine));
     let binding = Binding {
         database: id,
         password: invalid.take("bind.password", password.ok_or("is needed"))?,
         user: user?,
         schema: schema?,
-        accepts_any_login: asked.any_login.or(before.map(|it| it.accepts_any_login)).unwrap_or(false),
+        accepts_any_login: logins::accepts_any(asked, before, logins.as_ref()),
+        logins,
         scheme,
         former_hosts: before.map(|it| it.former_hosts.clone()).unwrap_or_default(),
     };

@@ -246,6 +246,7 @@ impl Args {
                 version: it.version,
                 locale: it.locale,
                 extension: it.extension,
+                logins: it.logins,
                 ..services::database(it.name, it.engine, binding, options)
             }
         });

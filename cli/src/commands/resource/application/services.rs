@@ -14,7 +14,7 @@ pub struct BindOptions {
     /// Name of the application's database user; a role of a PostgreSQL dump has only its grants [default: APP-app]
     #[arg(long, value_name = "USER")]
     pub db_user: Option<String>,
-    /// Accept any user and password at localhost, for a hard-coded login [default: true for PHP with MySQL]
+    /// Let every user, password and database name reach the live data, and not only those that the application states
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub any_login: Option<bool>,
     /// Scheme of DATABASE_URL, for example mysql+pymysql

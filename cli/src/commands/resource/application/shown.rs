@@ -103,6 +103,8 @@ impl Shown for v1::App {
             ("instances", lines(self.instances.iter().map(instance))),
             ("services", lines(self.services.iter().map(service))),
             ("databases", lines(self.databases.iter().map(database))),
+            ("accepted users", self.logins.users.join(", ")),
+            ("accepted names", self.logins.names.join(", ")),
             (
                 "files",
                 self.persistent_share

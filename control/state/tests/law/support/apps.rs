@@ -15,7 +15,6 @@ use scp_model::{
         status::Job,
     },
     command::*,
-    database::Engine,
     image::{ImageContent, ImageFormat, Visibility},
     outbound::OutboundProxy,
     sandbox::Power,
@@ -24,7 +23,7 @@ use scp_model::{
 
 use super::{
     Line, World,
-    resources::{id, list},
+    resources::{engine, id, list},
     words::{name, text},
 };
 
@@ -142,6 +141,7 @@ pub fn show(world: &mut World, line: &Line<'_>) -> String {
     for (number, task) in &app.status.tasks {
         out += &format!("task {number}: {:?}\n", task.phase);
     }
+    out += &super::app_logins::show(app);
     world.short(out)
 }
 
@@ -217,9 +217,10 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         user: name("app"),
         password: "password".into(),
         schema: name("app"),
-        accepts_any_login: false,
+        accepts_any_login: line.setting("any-login").is_some(),
         former_hosts: line.setting("former-host").map(str::to_owned).into_iter().collect(),
         scheme: None,
+        logins: line.setting("checks-logins").map(|_| super::app_logins::logins(line, "stated")),
     });
     let mount = line.setting("share").map(|share| Mount {
         path: line.setting("at").unwrap_or("uploads").into(),
@@ -231,7 +232,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
     let template = Template {
         program,
         env: env.map(|(name, value)| (name.into(), text(value))).collect(),
-        databases: binding.map(|binding| (Engine::Postgres, binding)).into_iter().collect(),
+        databases: binding.map(|binding| (engine(line), binding)).into_iter().collect(),
         mounts: mount.into_iter().collect(),
         persistence: line.setting("persistent").map(|share| Persistence {
             share: id(world, Kind::Volume, share),
@@ -253,6 +254,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         site: site(line),
         network: line.setting("network").map(|network| id(world, Kind::Network, network)),
         cron: line.setting("cron").map(|it| (name(it), job)).into_iter().collect(),
+        logins: super::app_logins::logins(line, "accepted"),
         ..App::new(template)
     }
 }

@@ -55,7 +55,7 @@ names! { command_name, COMMANDS, Command:
     SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
-    CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
+    CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare MoveRouterAddress EndSession SetTotp
     UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation
 }
 

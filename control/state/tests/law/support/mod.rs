@@ -1,6 +1,7 @@
 //! A test city driven by short text commands. Every command is also checked: the invariants
 //! hold, a rejection left no trace, and a repeated request gets a response and changes nothing.
 
+mod app_logins;
 mod approvals;
 mod apps;
 pub mod backup_targets;

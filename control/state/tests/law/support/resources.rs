@@ -214,7 +214,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         defaults: scp_model::region::Region::of_country(line.setting("region").unwrap_or_default()),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
-        ..Database::new(Engine::Postgres, members, resources, secret)
+        ..Database::new(engine(line), members, resources, secret)
     }
 }
 
@@ -409,4 +409,8 @@ pub fn trace(world: &mut World, line: &Line<'_>) -> String {
     };
     let told = format!("{:?}\n", world.state.trace(from, to, payload));
     world.short(told)
+}
+
+pub fn engine(line: &Line<'_>) -> Engine {
+    line.setting("engine").and_then(Engine::from_word).unwrap_or(Engine::Postgres)
 }

@@ -118,6 +118,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| super::snapshots::command(world, line, root))
         .or_else(|| super::backup_targets::command(world, line, root))
         .or_else(|| super::vaults::command(world, line, root))
+        .or_else(|| super::app_logins::command(world, line))
         .or_else(|| super::approvals::command(world, line, root))
         .or_else(|| super::trash::command(world, line).map(|command| (command, root)))
         .or_else(|| super::images::command(world, line).map(|command| (command, root)))

@@ -1,36 +1,132 @@
 //! Bound sessions, in which the login and database configured for an application (its binding) replace those
-//! that the application sends.
+//! that the application sends, if the [`Gate`] admits them.
 
-use std::sync::LazyLock;
+use std::{io, sync::LazyLock};
 
 use regex::bytes::Regex;
-use scp_model::Name;
+use scp_model::app::logins::{ClientLogin, LoginAttempt};
 
-use super::{CHANGE_USER, QUERY, RESET_SESSION, USE};
-use crate::session::pattern;
+use super::{
+    CHANGE_USER, PREPARE, QUERY, RESET_SESSION, USE,
+    replies::{Reply, ask, counted},
+};
+use crate::{
+    gate::Gate,
+    session::{pattern, wire::Wire, zero_ended},
+};
 
 const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
+/// Counts the tables of all databases, because a user reaches all of them.
+const COUNT_TABLES: &[u8] = b"SELECT CAST(COUNT(*) AS BINARY) FROM information_schema.TABLES
+    WHERE TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')";
+const DENY_LOGIN: &[u8] = b"SIGNAL SQLSTATE '28000' SET MYSQL_ERRNO = 1045, MESSAGE_TEXT = 'Access denied'";
 
 static PLAIN_USE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^\s*use(?:\s*`([^`]+)`|\s+([^\s;`]+))[\s;]*$"));
 
-/// Replaces a command that would switch away from the bound database or user with a harmless command that has
-/// the same reply.
-pub(super) fn redirect(schema: &Name, command: &mut u8, body: &mut Vec<u8>) {
-    let selected = match *command {
-        USE => Some(&body[..]),
-        QUERY => {
-            PLAIN_USE.captures(body).and_then(|found| found.get(1).or(found.get(2))).map(|it| it.as_bytes())
+fn is_system(name: &str) -> bool {
+    SYSTEM_SCHEMAS.iter().any(|system| name.eq_ignore_ascii_case(system))
+}
+
+/// Why a client is refused.
+pub(super) enum Refusal {
+    Login,
+    Name,
+}
+
+pub(super) struct Bound {
+    gate: Gate,
+    /// The login that the client has offered.
+    offered: ClientLogin,
+}
+
+impl Bound {
+    pub(super) fn new(gate: Gate, offered: ClientLogin) -> Self {
+        Self { gate, offered }
+    }
+
+    fn foreign_name(&self, name: &str) -> Option<String> {
+        self.gate.foreign_name(name).filter(|_| !is_system(name))
+    }
+
+    /// The database that the engine selects for a client that requests `name`.
+    pub(super) fn database<'a>(&'a self, name: &'a str) -> &'a str {
+        let is_other = self.gate.is_other_schema(name) || is_system(name) && !self.gate.check().accepts_any();
+        if is_other { name } else { self.gate.binding.schema.as_str() }
+    }
+
+    /// Checks a client whose session is already open at the engine. `engine` is `None` if the proxy cannot query it, and
+    /// `login` is `None` for one of the database's users.
+    pub(super) async fn admit(
+        &mut self,
+        engine: Option<&mut Wire>,
+        login: Option<ClientLogin>,
+        name: &str,
+    ) -> io::Result<Result<(), Refusal>> {
+        let login = login.and_then(|login| self.gate.foreign_login(login));
+        let attempt = LoginAttempt { login, name: self.foreign_name(name) };
+
+        // A client without a database selects one later, when its request cannot wait for a query or a search.
+        if let Some(engine) = engine
+            && (name.is_empty() || !self.gate.accepts(&attempt))
+            && self.gate.may_be_installer()
+        {
+            let answer = ask(engine, &[&[QUERY], COUNT_TABLES], Reply::Result).await?;
+            self.gate.set_tables(answer.rows.concat().parse().map_err(io::Error::other)?);
         }
-        // Turn a new login into a session reset, which is what PHP uses it for on a persistent connection.
-        CHANGE_USER => {
-            (*command, *body) = (RESET_SESSION, Vec::new());
-            None
+        if name.is_empty() {
+            self.gate.await_scan().await;
         }
-        _ => None,
-    };
-    let is_system = |name: &[u8]| SYSTEM_SCHEMAS.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
-    if selected.is_some_and(|name| !is_system(name)) {
-        (*command, *body) = (USE, schema.as_str().into());
+
+        if !self.gate.admits(&attempt).await {
+            let has_login = self.gate.accepts(&LoginAttempt { name: None, ..attempt });
+            return Ok(Err(if has_login { Refusal::Name } else { Refusal::Login }));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Replaces an admitted name with the binding's database, and a new login with a command that has the same reply.
+    /// Any other name reaches the engine, which refuses it.
+    pub(super) fn redirect(&mut self, command: &mut u8, body: &mut Vec<u8>) {
+        if matches!(*command, QUERY | PREPARE) {
+            self.gate.observe(body);
+        }
+        let selected = match *command {
+            USE => Some(&body[..]),
+            QUERY => PLAIN_USE
+                .captures(body)
+                .and_then(|found| found.get(1).or(found.get(2)))
+                .map(|name| name.as_bytes()),
+            // Turn a new login into a session reset, which is what PHP uses it for on a persistent connection.
+            CHANGE_USER => {
+                (*command, *body) = match self.admits_change(body) {
+                    true => (RESET_SESSION, Vec::new()),
+                    false => (QUERY, DENY_LOGIN.into()),
+                };
+                None
+            }
+            _ => None,
+        };
+
+        let name = selected.and_then(|name| self.foreign_name(&String::from_utf8_lossy(name)));
+        if name.is_some() && self.gate.decide(&LoginAttempt { login: None, name }) == Some(true) {
+            (*command, *body) = (USE, self.gate.binding.schema.as_str().into());
+        }
+    }
+
+    fn admits_change(&mut self, request: &[u8]) -> bool {
+        let parse = || -> io::Result<LoginAttempt> {
+            let (user, rest) = zero_ended(request)?;
+            let (response, rest) = counted(rest)?;
+            let (name, _) = zero_ended(rest)?;
+
+            let login = Some(ClientLogin::from_response(&String::from_utf8_lossy(user), response));
+            let login = login.filter(|login| *login != self.offered);
+            Ok(LoginAttempt {
+                login: login.and_then(|login| self.gate.foreign_login(login)),
+                name: self.foreign_name(&String::from_utf8_lossy(name)),
+            })
+        };
+        parse().is_ok_and(|attempt| self.gate.decide(&attempt) == Some(true))
     }
 }

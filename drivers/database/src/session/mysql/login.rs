@@ -6,13 +6,20 @@ use std::io;
 
 use bytes::{BufMut, BytesMut};
 use data_encoding::HEXUPPER;
+use scp_model::app::{
+    Binding,
+    logins::{self, CHALLENGE},
+};
 use sha1::{Digest as _, Sha1};
 
 use super::{
-    Session, put,
+    Session,
+    bound::{Bound, Refusal},
+    put,
     replies::{END, ERROR, OK, counted, refused},
 };
 use crate::{
+    gate::Gate,
     route::Route,
     session::{
         Ends, Protocol, bytes_at, malformed,
@@ -23,6 +30,7 @@ use crate::{
 
 const METHOD: &[u8] = b"mysql_native_password";
 const ACCESS_DENIED: u16 = 1045;
+const UNKNOWN_DATABASE: u16 = 1049;
 
 /// Capability flags. The upper 32 bits are specific to MariaDB.
 const WITH_DATABASE: u64 = 1 << 3;
@@ -121,7 +129,12 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         if certificate.is_some() { TLS } else { 0 },
         WITHHELD,
     );
+    let gate = Gate::of(route);
+    let challenge = if gate.is_some() { &CHALLENGE[..] } else { &greeting.challenge };
+    packet[greeting.at + 4..][..8].copy_from_slice(&challenge[..8]);
+    packet[greeting.at + 31..][..12].copy_from_slice(&challenge[8..]);
     client.output.put_slice(&packet);
+
     let mut packet = next(client).await?;
     if capabilities(&bytes_at::<32>(&packet, 4)?, IN_ANSWER) & TLS != 0 {
         client.encrypt(&certificate.ok_or_else(malformed)?).await?;
@@ -130,30 +143,21 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let hello = Hello::parse(&packet)?;
     let (mut proof, mut number) = (hello.proof.to_vec(), packet[3].wrapping_add(1));
     if hello.method != METHOD {
-        put(&mut client.output, number, &[&[END], METHOD, b"\0", &greeting.challenge, b"\0"]);
+        put(&mut client.output, number, &[&[END], METHOD, b"\0", challenge, b"\0"]);
         (proof, number) = (next(client).await?[4..].to_vec(), number.wrapping_add(2));
     }
-    let bound = route.any_login_as.as_ref();
-    let user =
-        bound.map_or_else(|| String::from_utf8_lossy(hello.user).into_owned(), |it| it.user.to_string());
-    let digest = match bound {
-        Some(binding) => Some(Sha1::digest(&binding.password).to_vec()),
-        None => {
-            route.verifiers(&user).iter().find_map(|verifier| check(verifier, &greeting.challenge, &proof))
+
+    let user = String::from_utf8_lossy(hello.user).into_owned();
+    let digest = route.verifiers(&user).iter().find_map(|verifier| check(verifier, challenge, &proof));
+    let offer = Offer { hello, user, proof, digest };
+    let (login, bound, outcome) = match offer.open(engine, &greeting, gate).await? {
+        Ok(opened) => opened,
+        Err(refusal) => {
+            put(&mut client.output, number, &[&offer.error(&refusal)]);
+            route.note_refusal(&offer.user);
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
     };
-    let Some(digest) = digest else {
-        let why = format!(
-            "#28000Access denied for user '{user}' (using password: {})",
-            if proof.is_empty() { "NO" } else { "YES" }
-        );
-        put(&mut client.output, number, &[&[ERROR], &ACCESS_DENIED.to_le_bytes(), why.as_bytes()]);
-        route.note_refusal(&user);
-        return Err(io::ErrorKind::PermissionDenied.into());
-    };
-    let login = Login { head: hello.head, user, digest };
-    let database = bound.map_or(hello.database, |binding| binding.schema.as_str().as_bytes());
-    let outcome = login.at_engine(engine, &greeting, database).await?;
     put(&mut client.output, number, &[&outcome[4..]]);
     // Some clients use compression even though the greeting does not offer it. Their traffic passes unparsed,
     // so their sessions cannot move to another member.
@@ -161,7 +165,71 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         client.pass_unread();
         engine.pass_unread();
     }
-    if outcome[4] == OK { Ok(Session::new(login, alias, route)) } else { Err(refused(&outcome)) }
+    if outcome[4] == OK { Ok(Session::new(login, alias, bound, route)) } else { Err(refused(&outcome)) }
+}
+
+/// What a client has sent to log in.
+struct Offer<'a> {
+    hello: Hello<'a>,
+    user: String,
+    proof: Vec<u8>,
+    /// The password's digest, if the client is one of the database's users.
+    digest: Option<Vec<u8>>,
+}
+
+impl Offer<'_> {
+    /// Logs in to the engine for the client. Also returns the engine's packet that accepts or rejects that login.
+    async fn open(
+        &self,
+        engine: &mut Wire,
+        greeting: &Greeting,
+        gate: Option<Gate>,
+    ) -> io::Result<Result<(Login, Option<Bound>, BytesMut), Refusal>> {
+        let head = self.hello.head;
+        let own = self.digest.clone().map(|digest| Login { head, user: self.user.clone(), digest });
+        let Some(gate) = gate else {
+            let Some(login) = own else { return Ok(Err(Refusal::Login)) };
+            let outcome = login.at_engine(engine, greeting, self.hello.database).await?;
+            return Ok(Ok((login, None, outcome)));
+        };
+
+        let offered = logins::ClientLogin::from_response(&self.user, &self.proof);
+        let unverified = own.is_none().then(|| offered.clone());
+        let Binding { user, password, .. } = &gate.binding;
+        let login = own.unwrap_or_else(|| Login {
+            head,
+            user: user.to_string(),
+            digest: Sha1::digest(password).to_vec(),
+        });
+        let name = String::from_utf8_lossy(self.hello.database);
+        let mut bound = Bound::new(gate, offered);
+        let outcome = login.at_engine(engine, greeting, bound.database(&name).as_bytes()).await?;
+        if outcome[4] != OK {
+            return Ok(Ok((login, None, outcome)));
+        }
+
+        let readable = (capabilities(&head, IN_ANSWER) & COMPRESSION == 0).then_some(engine);
+        let admitted = bound.admit(readable, unverified, &name).await?;
+        Ok(admitted.map(|()| (login, Some(bound), outcome)))
+    }
+
+    /// The payload of the error packet, as the engine words it.
+    fn error(&self, refusal: &Refusal) -> Vec<u8> {
+        let (code, text) = match refusal {
+            Refusal::Login => {
+                let used = if self.proof.is_empty() { "NO" } else { "YES" };
+                (
+                    ACCESS_DENIED,
+                    format!("#28000Access denied for user '{}' (using password: {used})", self.user),
+                )
+            }
+            Refusal::Name => {
+                let name = String::from_utf8_lossy(self.hello.database);
+                (UNKNOWN_DATABASE, format!("#42000Unknown database '{name}'"))
+            }
+        };
+        [&[ERROR][..], &code.to_le_bytes(), text.as_bytes()].concat()
+    }
 }
 
 async fn next(wire: &mut Wire) -> io::Result<BytesMut> {

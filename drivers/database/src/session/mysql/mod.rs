@@ -15,11 +15,11 @@ use std::{
 use async_trait::async_trait;
 use bytes::{BufMut, BytesMut};
 use regex::bytes::Regex;
-use scp_model::Name;
 use tokio::sync::Semaphore;
 
 pub(super) use self::login::log_in;
 use self::{
+    bound::Bound,
     login::Login,
     replies::{Replies, Reply, Seen},
     state::Saved,
@@ -79,8 +79,8 @@ pub(super) struct Session {
     login: Login,
     /// The connection's id as the client knows it.
     alias: Alias,
-    /// The database that is used regardless of which one the client selects.
-    bound_schema: Option<Name>,
+    /// Set if the client's login and database stand for those of an application's binding.
+    bound: Option<Bound>,
     replies: Replies,
     statements: Statements,
     memory: Arc<Semaphore>,
@@ -98,15 +98,15 @@ pub(super) struct Session {
 /// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
-    Session::new(Login::default(), route.alias(1), route)
+    Session::new(Login::default(), route.alias(1), None, route)
 }
 
 impl Session {
-    fn new(login: Login, alias: Alias, route: &Route) -> Self {
+    fn new(login: Login, alias: Alias, bound: Option<Bound>, route: &Route) -> Self {
         Self {
             login,
             alias,
-            bound_schema: route.any_login_as.as_ref().map(|binding| binding.schema.clone()),
+            bound,
             memory: route.memory(),
             replies: Replies::default(),
             statements: Statements::default(),
@@ -215,8 +215,8 @@ impl Protocol for Session {
         }
         let [mut command] = bytes_at(packet, 4)?;
         let mut body = packet[5..].to_vec();
-        if let Some(schema) = self.bound_schema.as_ref().filter(|_| packet.len() < HEAD_BYTES) {
-            bound::redirect(schema, &mut command, &mut body);
+        if let Some(bound) = self.bound.as_mut().filter(|_| packet.len() < HEAD_BYTES) {
+            bound.redirect(&mut command, &mut body);
         }
         if matches!(command, QUERY | PREPARE) && packet.len() < HEAD_BYTES {
             temporary::use_innodb(&mut body);

@@ -3,12 +3,14 @@
 use std::{collections::BTreeMap, io, sync::LazyLock};
 
 use bytes::{BufMut, BytesMut};
+use scp_model::app::logins::{self, LoginAttempt};
 
 use super::{
-    Session, Traffic, put, refused,
+    Session, Traffic, bound, put, refused,
     scram::{self, BOUND, Challenge, PLAIN, Proven, Verifier},
 };
 use crate::{
+    gate::Gate,
     postgres::users::former_role,
     route::Route,
     session::{
@@ -45,27 +47,24 @@ pub(super) struct Login {
 
 pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
     let (mut parameters, certificate) = greet(ends, route).await?;
-    let mut user = parameters.remove(&b"user"[..]).unwrap_or_default();
-    if let Some(binding) = &route.any_login_as {
-        user = binding.user.as_str().into();
-        parameters.insert(b"database".into(), binding.schema.as_str().into());
-    }
-    parameters.entry(b"database".into()).or_insert_with(|| user.clone());
-    let user = String::from_utf8_lossy(&user).into_owned();
+    let offered_user = parameters.remove(&b"user"[..]).unwrap_or_default();
+    let name = parameters.entry(b"database".into()).or_insert_with(|| offered_user.clone());
+    let name = String::from_utf8_lossy(name).into_owned();
+    let offered_user = String::from_utf8_lossy(&offered_user).into_owned();
+
+    let mut gate = Gate::of(route);
     let digest = certificate.as_ref().map(|it| &it.digest[..]);
-    let proven = match &route.any_login_as {
-        Some(binding) => scram::check_password(&binding.password, &verifiers(route, &user)),
-        None => authenticate(&mut ends.client, &verifiers(route, &user), digest).await?,
-    };
-    let Some(proven) = proven else {
-        let why = format!("password authentication failed for user \"{user}\"");
-        put(&mut ends.client.output, b'E', &[b"SFATAL\0VFATAL\0C28P01\0M", why.as_bytes(), &[0; 2]]);
-        route.note_refusal(&user);
-        return Err(io::ErrorKind::PermissionDenied.into());
+    let identity = identify(&mut ends.client, route, gate.as_mut(), &offered_user, digest).await?;
+    let Some(Identity { user, proven, unverified }) = identity else {
+        return Err(refuse_login(ends, route, &offered_user));
     };
     if let Some(last_word) = &proven.last_word {
         put(&mut ends.client.output, b'R', &[&LAST_WORD, last_word.as_bytes()]);
     }
+    if let Some(gate) = gate.as_ref().filter(|gate| !gate.is_other_schema(&name)) {
+        parameters.insert(b"database".into(), gate.binding.schema.as_str().into());
+    }
+
     // Try both the user's role and the role that holds its old password, because the proxy and the engine
     // learn of a password rotation at different times. The engine may even learn of it between two attempts.
     let former = former_role(&user);
@@ -73,8 +72,66 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let login = Login { parameters, roles, client_key: proven.client_key };
     let mut said = BytesMut::new();
     let key = login.at_engine(ends, route, &mut said).await;
+
+    if let Some(gate) = gate.as_mut().filter(|_| key.is_ok()) {
+        let attempt =
+            LoginAttempt { login: unverified, name: bound::foreign_name(gate, &offered_user, &name) };
+        if !bound::admits(ends, gate, &attempt, &name).await? {
+            return Err(match gate.accepts(&LoginAttempt { name: None, ..attempt }) {
+                true => refuse(ends, b"3D000", &format!("database \"{name}\" does not exist")),
+                false => refuse_login(ends, route, &offered_user),
+            });
+        }
+    }
     ends.client.output.extend_from_slice(&said);
-    Ok(Session { login, alias: route.alias(key?), traffic: Traffic::default(), saved: Vec::new() })
+    Ok(Session { login, alias: route.alias(key?), traffic: Traffic::default(), saved: Vec::new(), gate })
+}
+
+/// The user as whom the proxy logs in for a client.
+struct Identity {
+    user: String,
+    proven: Proven,
+    /// The client's login, if it is not that user's. The gate has yet to admit it.
+    unverified: Option<logins::ClientLogin>,
+}
+
+async fn identify(
+    client: &mut Wire,
+    route: &Route,
+    gate: Option<&mut Gate>,
+    user: &str,
+    certificate: Option<&[u8]>,
+) -> io::Result<Option<Identity>> {
+    let as_offered = |proven| Identity { user: user.to_owned(), proven, unverified: None };
+    let Some(gate) = gate.filter(|gate| gate.check().accepts_any() || gate.binding.user.as_str() != user)
+    else {
+        return Ok(authenticate(client, &verifiers(route, user), certificate).await?.map(as_offered));
+    };
+
+    let password = bound::password(client, gate, user).await?;
+    if !password.is_empty()
+        && !route.verifiers(user).is_empty()
+        && let Some(proven) =
+            scram::check_password(&String::from_utf8_lossy(&password), &verifiers(route, user))
+    {
+        return Ok(Some(as_offered(proven)));
+    }
+
+    let bound_user = gate.binding.user.to_string();
+    let unverified =
+        gate.foreign_login(logins::ClientLogin::new(user, &password)).filter(|_| bound_user != user);
+    let proven = scram::check_password(&gate.binding.password, &verifiers(route, &bound_user));
+    Ok(proven.map(|proven| Identity { user: bound_user, proven, unverified }))
+}
+
+fn refuse_login(ends: &mut Ends, route: &Route, user: &str) -> io::Error {
+    route.note_refusal(user);
+    refuse(ends, b"28P01", &format!("password authentication failed for user \"{user}\""))
+}
+
+fn refuse(ends: &mut Ends, code: &[u8], why: &str) -> io::Error {
+    put(&mut ends.client.output, b'E', &[b"SFATAL\0VFATAL\0C", code, b"\0M", why.as_bytes(), &[0; 2]]);
+    io::ErrorKind::PermissionDenied.into()
 }
 
 fn verifiers(route: &Route, user: &str) -> Vec<Verifier> {

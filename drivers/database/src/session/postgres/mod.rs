@@ -3,6 +3,7 @@
 //! A cancel request ends a commit's wait for a replica, and the engine then reports success. The client must not take that for
 //! a durable commit, so it gets a fatal error instead.
 
+mod bound;
 mod login;
 mod scram;
 
@@ -15,7 +16,10 @@ use regex::bytes::Regex;
 use self::login::Login;
 pub(super) use self::login::log_in;
 use super::{Ends, Protocol, bytes_at, malformed, pattern, wire::HEAD_BYTES};
-use crate::route::{Alias, Route};
+use crate::{
+    gate::Gate,
+    route::{Alias, Route},
+};
 
 /// Pattern for SQL that may set a custom setting, such as `app.tenant`. The engine does not list custom
 /// settings, so such a session cannot move. The syntax works in both the engine's regular expressions and
@@ -53,6 +57,8 @@ pub(super) struct Session {
     alias: Alias,
     traffic: Traffic,
     saved: Vec<Row>,
+    /// Set if the client's login and database stand for those of an application's binding.
+    gate: Option<Gate>,
 }
 
 /// Session state derived from the messages.
@@ -122,7 +128,13 @@ impl Traffic {
 /// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
-    Session { login: Login::default(), alias: route.alias(1), traffic: Traffic::default(), saved: Vec::new() }
+    Session {
+        login: Login::default(),
+        alias: route.alias(1),
+        traffic: Traffic::default(),
+        saved: Vec::new(),
+        gate: None,
+    }
 }
 
 #[async_trait]
@@ -135,6 +147,9 @@ impl Protocol for Session {
         if self.traffic.open == 0 && !self.traffic.lacks_sync {
             // No request is open, so discard any pending cancellation: it was meant for an earlier request.
             self.alias.take_cancel();
+        }
+        if let Some(gate) = self.gate.as_mut().filter(|_| matches!(message[0], b'Q' | b'P')) {
+            gate.observe(message);
         }
         self.traffic.request(message);
         to.extend_from_slice(message);

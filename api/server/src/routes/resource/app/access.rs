@@ -36,7 +36,7 @@ fn managed(call: &Call, kind: Kind, name: &str, project: Option<&str>) -> Result
     Ok(found.key())
 }
 
-/// The variables that users have set, with their values.
+/// The variables that users have set, with their values, and the logins of the bindings.
 #[utoipa::path(get, path = "/v1/apps/{name}/env", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -52,7 +52,14 @@ pub(crate) async fn app_env(
     let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
     let template =
         call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
-    call.ok(&v1::AppEnv { env: template.map(|it| it.env).unwrap_or_default() })
+    let (env, bindings) = template.map(|it| (it.env, it.databases)).unwrap_or_default();
+    let databases = bindings.into_iter().map(|(engine, binding)| v1::BindingLogin {
+        engine: engine.word().into(),
+        user: binding.user.to_string(),
+        password: binding.password,
+        database: binding.schema.to_string(),
+    });
+    call.ok(&v1::AppEnv { env, databases: databases.collect() })
 }
 
 /// The newest lines of its instances and of the routers, from all nodes.

@@ -8,9 +8,10 @@ use futures::{StreamExt, stream};
 use scp_client::signed::{self, Said};
 use scp_cluster::chunks;
 use scp_model::{
-    Command, ImageId, Kind, Name, Subject,
+    Command, ImageId, Kind, Level, Name, Subject,
     app::{
         App, Binding,
+        logins::LoginCheck,
         publication::{NeededDatabase, Publication, SignedOrigin},
     },
     command::ChangeResource,
@@ -100,9 +101,12 @@ pub(crate) async fn publish_app(
             )
         })?
         .template;
-    let needed = |it: &Binding| NeededDatabase {
+    let needed = |engine, it: &Binding| NeededDatabase {
         schema: it.schema.clone(),
-        accepts_any_login: it.accepts_any_login,
+        accepts_any_login: match call.state.level >= Level::FIFTH {
+            true => app.login_check(engine, it) == Some(LoginCheck::Any),
+            false => it.accepts_any_login,
+        },
         scheme: it.scheme.clone(),
     };
     let publication = Publication {
@@ -110,7 +114,7 @@ pub(crate) async fn publish_app(
         release: body.release,
         description: body.description.trim().to_owned(),
         program: template.program.clone(),
-        databases: template.databases.iter().map(|(engine, it)| (*engine, needed(it))).collect(),
+        databases: template.databases.iter().map(|(engine, it)| (*engine, needed(*engine, it))).collect(),
         shared: template.mounts.iter().map(|it| it.path.clone()).collect(),
         variables: template.env.keys().cloned().collect(),
         cron: app.spec.cron.clone(),

@@ -1,0 +1,85 @@
+//! The [logins](scp_model::app::logins) of applications, and the warnings about them.
+
+use std::collections::BTreeSet;
+
+use scp_model::{Kind, Level, Timestamp, app::logins::UnknownAttempt};
+use scp_state::{State, apps::AppRecord};
+
+use super::{Names, app::reference};
+use crate::v1;
+
+/// How long a refused login is shown.
+const SHOWN_MS: u64 = 7 * 24 * 3_600_000;
+
+fn recent<'a>(app: AppRecord<'a>, now: Timestamp) -> impl Iterator<Item = (&'a u64, &'a UnknownAttempt)> {
+    let is_observed = app.observed_bindings().next().is_some();
+    app.status
+        .logins
+        .unknown
+        .iter()
+        .filter(move |(_, unknown)| is_observed || now.since_ms(unknown.at) < SHOWN_MS)
+}
+
+pub(super) fn logins(state: &State, app: AppRecord<'_>) -> v1::AppLogins {
+    let accepted = app.accepted_logins();
+    let users: BTreeSet<String> = accepted.logins.into_iter().map(|login| login.user).collect();
+    let unknown = recent(app, state.time).map(|(number, unknown)| v1::UnknownLogin {
+        number: *number,
+        user: unknown.attempt.login.as_ref().map(|login| login.user.clone()),
+        database: unknown.attempt.name.clone(),
+        at: v1::Time(unknown.at),
+    });
+    v1::AppLogins {
+        users: users.into_iter().collect(),
+        names: accepted.names.into_iter().collect(),
+        unknown: unknown.collect(),
+    }
+}
+
+/// The warnings of one application about its unknown logins.
+pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
+    let is_observed = app.observed_bindings().next().is_some();
+    let warning = |(number, unknown): (&u64, &UnknownAttempt)| {
+        let subject = match (&unknown.attempt.login, &unknown.attempt.name) {
+            (Some(login), Some(name)) => format!("a login as {:?} to the database {name:?}", login.user),
+            (Some(login), None) => format!("a login as {:?}", login.user),
+            (None, name) => format!("the database name {:?}", name.as_deref().unwrap_or_default()),
+        };
+        let finding = match is_observed {
+            true => format!("{subject} is in use, and is not found in the application's files"),
+            false => format!("{subject} was refused"),
+        };
+        let command = format!("scpctl app login accept {} {number}", app.resource.name);
+        format!("{finding}. If it is the application's own, let it reach the live data: {command}")
+    };
+    recent(app, state.time).map(warning).collect()
+}
+
+/// The warnings of `status` about bindings that still accept any login, as release 0.4 did by default.
+pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: Names) -> Vec<v1::Warning> {
+    const CODE: &str = "any_login_accepted";
+    let mut warnings = Vec::new();
+    for app in apps.iter().filter(|_| state.level >= Level::FIFTH) {
+        for binding in app.observed_bindings() {
+            let id = app.resource.id;
+            let (name, database) = match names {
+                Names::Told => {
+                    (app.resource.name.to_string(), reference(state, Kind::Database, binding.database).name)
+                }
+                Names::Withheld => (id.to_string(), binding.database.to_string()),
+            };
+            warnings.push(v1::Warning {
+                code: CODE.into(),
+                message: format!(
+                    "app {name}: the database {database} accepts any login from it, until all that it uses are found in its files"
+                ),
+                remedy: Some(format!(
+                    "The application's warnings name the missing logins. To check logins now: scpctl app bind {name} {database} --any-login=false"
+                )),
+                id: format!("{CODE}:{id}:{}", binding.database),
+                ..Default::default()
+            });
+        }
+    }
+    warnings
+}

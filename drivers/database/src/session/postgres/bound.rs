@@ -1,0 +1,72 @@
+//! The login of an application, which stands for that of its binding if the [`Gate`] admits it.
+//!
+//! SCRAM would prove only a password that the proxy knows already. So the proxy requests the password itself, which does not
+//! leave the node.
+
+use std::io;
+
+use scp_model::app::logins::{ClientLogin, LoginAttempt, LoginCheck};
+
+use super::{Session, execute, put};
+use crate::{
+    gate::Gate,
+    session::{
+        Ends, Protocol,
+        wire::{LOGIN_BYTES, Wire},
+        zero_ended,
+    },
+};
+
+const CLEAR_PASSWORD: [u8; 4] = [0, 0, 0, 3];
+/// The database that clients connect to before they know whether their own exists. The engine admits nobody to it.
+const MAINTENANCE_DATABASE: &str = "postgres";
+/// Counts the tables that no extension owns.
+const COUNT_TABLES: &[u8] = b"SELECT pg_catalog.count(*) FROM pg_catalog.pg_class c
+    JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+    WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.objid = c.oid AND d.deptype = 'e')";
+
+/// Requests the client's password, unless the user is stated without one. Such a client may be unable to send any.
+pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> io::Result<Vec<u8>> {
+    let is_stated = |gate: &Gate| gate.accepted().logins.iter().any(|login| login.user == user);
+    if !is_stated(gate) {
+        gate.await_scan().await;
+    }
+
+    let without_password = ClientLogin::new(user, &[]);
+    let is_needed = match gate.check() {
+        LoginCheck::Any => false,
+        LoginCheck::Observed if !is_stated(gate) => false,
+        LoginCheck::Observed | LoginCheck::Installer | LoginCheck::Strict => {
+            !gate.accepted().logins.contains(&without_password)
+        }
+    };
+    if !is_needed {
+        return Ok(Vec::new());
+    }
+
+    put(&mut client.output, b'R', &[&CLEAR_PASSWORD]);
+    let message = client.next(Session::size, LOGIN_BYTES).await?;
+    Ok(zero_ended(&message[5..])?.0.to_vec())
+}
+
+/// The name that the gate has to admit, if any. Without a stated name, clients send their user's.
+pub(super) fn foreign_name(gate: &Gate, user: &str, name: &str) -> Option<String> {
+    let is_default = name == MAINTENANCE_DATABASE || name == user && gate.accepted().names.is_empty();
+    gate.foreign_name(name).filter(|_| !is_default)
+}
+
+/// Checks a client whose session is already open at the engine.
+pub(super) async fn admits(
+    ends: &mut Ends,
+    gate: &mut Gate,
+    attempt: &LoginAttempt,
+    name: &str,
+) -> io::Result<bool> {
+    if !gate.accepts(attempt) && !gate.is_other_schema(name) && gate.may_be_installer() {
+        let rows = execute(ends, COUNT_TABLES, &[]).await?;
+        let count = String::from_utf8_lossy(&rows.concat().concat()).parse().map_err(io::Error::other)?;
+        gate.set_tables(count);
+    }
+    Ok(gate.admits(attempt).await)
+}

@@ -63,7 +63,7 @@ impl IpRange {
     }
 
     pub fn last(self) -> IpAddr {
-        address_of(self.first.is_ipv4(), number(self.first) + (self.size() - 1))
+        address_of(self.first.is_ipv4(), number(self.first).saturating_add(self.size() - 1))
     }
 
     pub fn prefix(self) -> u8 {
@@ -76,12 +76,14 @@ impl IpRange {
 
     /// The number of addresses; for the entire IPv6 space, one fewer.
     pub fn size(self) -> u128 {
-        1u128.checked_shl(u32::from(bits(self.first) - self.prefix)).unwrap_or(u128::MAX)
+        // A decoded range has not passed `new`, so its prefix may be too long.
+        1u128.checked_shl(u32::from(bits(self.first).saturating_sub(self.prefix))).unwrap_or(u128::MAX)
     }
 
     /// The address at index `place`, starting at 0; `None` if the range is smaller.
     pub fn nth(self, place: u128) -> Option<IpAddr> {
-        (place < self.size()).then(|| address_of(self.first.is_ipv4(), number(self.first) + place))
+        (place < self.size())
+            .then(|| address_of(self.first.is_ipv4(), number(self.first).saturating_add(place)))
     }
 
     /// The index of an address in the range.
@@ -115,9 +117,10 @@ impl From<IpAddr> for IpRange {
     }
 }
 
+/// The address with this number, or the last one: a decoded range can have bits behind its prefix.
 fn address_of(is_ipv4: bool, number: u128) -> IpAddr {
     match is_ipv4 {
-        true => IpAddr::V4(u32::try_from(number).expect("an IPv4 range ends within 32 bits").into()),
+        true => IpAddr::V4(u32::try_from(number).unwrap_or(u32::MAX).into()),
         false => IpAddr::V6(number.into()),
     }
 }

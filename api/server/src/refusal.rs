@@ -34,21 +34,7 @@ impl Call {
         let state = &*self.state;
         let rejection = self.concealed(rejection);
         match &rejection {
-            Rejection::NameTaken { name, .. } if is_going(state, asked, name) => Problem::new(
-                Code::NameTaken,
-                format!("the VM {name} that had this name is still being deleted"),
-            )
-            .remedy(format!(
-                "Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"
-            )),
-            Rejection::NameTaken { kind, name } if kind == Kind::IscsiExport.word() => {
-                Problem::new(Code::NameTaken, format!("the iSCSI export {name} exists already"))
-                    .remedy(format!("See its volume and portal: scpctl iscsi-export show {name}"))
-            }
-            Rejection::NameTaken { kind, .. } if kind.contains('_') => {
-                let detail = rejection.to_string().replace(kind, &kind.replace('_', " "));
-                Problem { detail, ..rejection.into() }
-            }
+            Rejection::NameTaken { kind, name } => name_taken(state, asked, kind, name, &rejection),
             Rejection::QuotaExceeded { resource, used, asked: more, .. } => {
                 let project = asked.and_then(Asked::project).or(project);
                 let project = project.and_then(|project| project_name(state, project));
@@ -83,7 +69,6 @@ impl Call {
             },
             Rejection::NotInitialised
             | Rejection::AlreadyInitialised
-            | Rejection::NameTaken { .. }
             | Rejection::Invalid { .. }
             | Rejection::StalePlan { .. }
             | Rejection::StaleEpoch { .. }
@@ -275,6 +260,32 @@ fn quoted(path: &str) -> String {
     match path.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
         true => path.to_owned(),
         false => format!("'{}'", path.replace('\'', r"'\''")),
+    }
+}
+
+fn name_taken(
+    state: &State,
+    asked: Option<&Asked>,
+    kind: &str,
+    name: &str,
+    rejection: &Rejection,
+) -> Problem {
+    if is_going(state, asked, name) {
+        return Problem::new(
+            Code::NameTaken,
+            format!("the VM {name} that had this name is still being deleted"),
+        )
+        .remedy(format!("Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"));
+    }
+    if kind == Kind::IscsiExport.word() {
+        return Problem::new(Code::NameTaken, format!("the iSCSI export {name} exists already"))
+            .remedy(format!("See its volume and portal: scpctl iscsi-export show {name}"));
+    }
+
+    let problem = Problem::from(rejection.clone());
+    match kind.contains('_') {
+        true => Problem { detail: rejection.to_string().replace(kind, &kind.replace('_', " ")), ..problem },
+        false => problem,
     }
 }
 

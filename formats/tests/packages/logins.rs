@@ -114,7 +114,10 @@ fn logins_are_found_in_code_settings_variables_and_commands() {
     for (file, text, expected) in rows {
         check(&[(file, text)], expected);
     }
+}
 
+#[test]
+fn variables_and_constants_are_followed_into_other_files() {
     let call = ("lib/x/y.php", "<?php mysqli_connect($c['h'], $c['u'], SECRET, $base);");
     check(&[("vars.php", "<?php $c['u'] = 'ana'; const SECRET = 'x'; $base = 'town';"), call], "ana:x town");
 }

@@ -20,6 +20,7 @@ use scp_mesh::{
 };
 use scp_model::{Level, NodeId, ResourceId, VmId};
 
+use super::share_clients;
 use crate::{
     admit::Admitter,
     audit::{self, Archive},
@@ -429,9 +430,7 @@ impl Parts {
                 it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)
             }
             NodeRequest::GetChapPassword(it) => it.reply(&self.chap_password(it.export)?),
-            NodeRequest::ListShareClients(it) => {
-                it.reply(&super::share_clients::list(proposer, it.share).await)
-            }
+            NodeRequest::ListShareClients(it) => it.reply(&share_clients::list(proposer, it.share).await),
             NodeRequest::ZeroDamagedBlocks(it) => it.reply(&zero(volumes()?, it.volume).await),
             NodeRequest::CompareReplicas(it) => it.reply(&compare(volumes()?, proposer, &it).await),
             NodeRequest::FormatDisk(it) => {

@@ -28,7 +28,7 @@ const deleted = store<string[]>([]);
 const innerField = ({ databases }: Database, ...first: Choice[]) =>
   databases.length > 1 && {
     ...selectField(t("Database"), [...first, ...databases.map((value) => ({ value, text: value }))]),
-    optional: first.length > 0,
+    ...(first.length > 0 && { optional: true as const }),
   };
 const fileName = (database: Database) => `${database.name}.${database.engine === "mysql" ? "sql" : "dump"}`;
 const fileOf = (it: Operation) => (it.report.result as { file?: string } | undefined)?.file;

@@ -173,7 +173,6 @@ fn verb(command: &Command) -> &'static str {
         | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
         Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_) | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
-        Command::ResumeApiToken(_) => "resume",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
         Command::SetTotp(it) => if it.secret.is_some() { "enable TOTP of" } else { "disable TOTP of" },
@@ -197,7 +196,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
         | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
         | Command::ChangeLogins(_) | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
-        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_) | Command::AddProjectKey(_) => protection_verb(command),
+        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_) | Command::AddProjectKey(_) | Command::ResumeApiToken(_) => protection_verb(command),
         Command::ChangeSettings(_) => "change settings of",
         Command::HoldEvacuation(_) => "hold evacuation of",
         Command::SetOvercommit(_) => "set overcommit of",
@@ -266,6 +265,7 @@ fn protection_verb(command: &Command) -> &'static str {
             "count wrong code of"
         }
         Command::UseSecondFactor(_) => "use second factor of",
+        Command::ResumeApiToken(_) => "resume",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",
         Command::AddProjectKey(_) => "create encryption key of",

@@ -42,6 +42,9 @@ pub struct Provider {
     /// The provider was added beside another, so its groups count only in the staff rules that name it.
     #[serde(default, with = "Since::<5>")]
     pub is_secondary: bool,
+    /// The provider was added at level 5 or later, so all of its people who have used a staff-only site have a stored name.
+    #[serde(default, with = "Since::<5>")]
+    pub has_staff_names: bool,
 }
 
 impl Provider {

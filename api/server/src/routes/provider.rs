@@ -126,8 +126,9 @@ pub(crate) async fn add_login_directory(
         return Err(Problem::new(Code::NameTaken, format!("the directory {name} exists already"))
             .remedy(format!("See it: scpctl directory show {name}")));
     }
-    let is_secondary = call.state.level >= Level::FIFTH && call.state.providers().next().is_some();
-    store(call, &name, Provider { is_secondary, ..Provider::default() }, body).await
+    let has_staff_names = call.state.level >= Level::FIFTH;
+    let is_secondary = has_staff_names && call.state.providers().next().is_some();
+    store(call, &name, Provider { is_secondary, has_staff_names, ..Provider::default() }, body).await
 }
 
 /// Change the given settings of a directory. A new mapping applies immediately.

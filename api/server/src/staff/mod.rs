@@ -141,7 +141,7 @@ impl StaffLogins {
         let mut person = Person { user: person.user, ..confirmed };
         match names::assign(&self.server, state, &person, None).await {
             Ok(name) => person.user = name,
-            Err(_) if names::free_name(state, &person) == person.user => {}
+            Err(_) if names::may_keep(state, &person) => {}
             Err(_) => return Err(Refusal::Unavailable),
         }
         Ok(Login { person, expires_at })

@@ -2,6 +2,9 @@
 //!
 //! A person's first login stores the name in the person's user, which it creates if necessary. The name is the login name. If an
 //! earlier person has that, it gets a number. Local users hold no such name, because they cannot log in to a site.
+//!
+//! Release 0.4 did not record who has used a site. Everybody in an LDAP directory of that time therefore counts as earlier than
+//! the people of directories that were added since.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -17,7 +20,7 @@ use uuid::Uuid;
 
 use crate::{
     Server,
-    providers::{self, users},
+    providers::{self, Opened, ldap::Connection, users},
     v1::Problem,
 };
 
@@ -44,11 +47,45 @@ fn numbered(wanted: &str, taken: &BTreeSet<String>) -> String {
     name
 }
 
-/// The name that a person who has none would get.
-pub(super) fn free_name(state: &State, person: &Person) -> String {
+/// The names that others have, in their [`comparable`] form.
+fn taken_names(state: &State, person: &Person) -> BTreeSet<String> {
     let own = state.users_of_subject(person.account()).min_by_key(|user| user.created_at);
-    let held = state.tenancy.users.values().filter_map(|user| held_name(user, own));
-    numbered(&person.user, &held.map(comparable).collect())
+    state.tenancy.users.values().filter_map(|user| held_name(user, own)).map(comparable).collect()
+}
+
+fn has_staff_names(state: &State, directory: &str) -> bool {
+    providers::find(state, directory).is_ok_and(|(_, provider)| provider.has_staff_names)
+}
+
+/// Whether a session may continue with its name while that cannot be stored.
+pub(super) fn may_keep(state: &State, person: &Person) -> bool {
+    !has_staff_names(state, person.directory())
+        && !taken_names(state, person).contains(&comparable(&person.user))
+}
+
+/// Whether somebody in an older LDAP directory may have used a site under this person's login name.
+async fn is_reserved(server: &Server, state: &State, person: &Person) -> Result<bool, Problem> {
+    if !has_staff_names(state, person.directory()) {
+        return Ok(false);
+    }
+    let wanted = comparable(&person.user);
+    for name in providers::ldap_names(state) {
+        if has_staff_names(state, &name) {
+            continue;
+        }
+        let provider = Opened::named(server, state, &name)?;
+        let mut connection =
+            Connection::open(&provider).await.map_err(|cause| provider.unavailable(&cause))?;
+        for spelling in [&person.user, &wanted] {
+            let found = connection.find(spelling).await.map_err(|cause| provider.unavailable(&cause))?;
+            if found.is_some_and(|entry| {
+                comparable(&entry.login()) == wanted && connection.subject(&entry) != person.account()
+            }) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Returns a person's name for sites, and stores it if the person has none.
@@ -66,6 +103,11 @@ pub(super) async fn assign(
         return Ok(person.user.clone());
     }
 
+    let mut taken = taken_names(state, person);
+    if providers::timed(is_reserved(server, state, person)).await? {
+        taken.insert(comparable(&person.user));
+    }
+
     // Store no groups, so that a login to a site gives no role in the city.
     let account = ExternalAccount {
         provider: providers::find(state, person.directory())?.0.clone(),
@@ -76,7 +118,7 @@ pub(super) async fn assign(
     };
     let user = state.user_of_account(&account).map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let naming = StaffNaming {
-        staff_name: free_name(state, person),
+        staff_name: numbered(&person.user, &taken),
         account,
         user,
         name: users::free_name(state, &person.user),

@@ -63,6 +63,7 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
                 roles,
                 version,
                 is_secondary,
+                has_staff_names: is_secondary,
                 secret: Blob("secret".into()),
                 ..Provider::default()
             };

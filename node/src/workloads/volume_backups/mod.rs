@@ -152,9 +152,9 @@ impl VolumeBackups {
         else {
             return;
         };
-        // Give a server that the residency rules allow the chance to run the backup first. If there is none,
-        // this run reports why the backup fails.
-        if self.is_forbidden_here(&resource, &schedule) {
+        // Give a server that can read volumes, and that the residency rules allow, the chance to run the backup first.
+        // If there is none, this run reports why the backup fails.
+        if self.node.engines.volumes.is_none() || self.is_forbidden_here(&resource, &schedule) {
             tokio::time::sleep(2 * INTERVAL).await;
         }
         // If this server lacks the city's secret, another server with access to the folder may have it.

@@ -31,8 +31,8 @@ async function exportDump(admin) {
 
 async function changeSetting(admin) {
   await openTab(admin, "databases", "records", "Settings");
-  await admin.submit("Edit", { Value: "Europe/Lisbon" }, admin.row("timezone"));
-  await until("the engine has the setting", async () => (await sql("show timezone")) === "Europe/Lisbon");
+  await admin.submit("Edit", { Value: "Europe/Athens" }, admin.row("timezone"));
+  await until("the engine has the setting", async () => (await sql("show timezone")) === "Europe/Athens");
 }
 
 /** The servers have one of the two versions, and reach no mirror. The other is built once, into the target directory. */

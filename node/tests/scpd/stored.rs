@@ -231,8 +231,18 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         let clock = Shifted::to(stored.last_event().plus_ms(10 * 365 * 24 * 3600 * 1000));
         let server = start(&site, &stored, clock).await;
         // Skip the lists that are expected to change. The city raises its format level, which increases what databases reserve on
-        // nodes and in quotas. After ten years, backups are overdue, and an encrypted volume in the trash expires.
-        let changing = ["join-tokens", "nodes", "projects", "backup-schedules", "trash", "encryption"];
+        // nodes and in quotas. After ten years, backups are overdue, an encrypted volume in the trash expires,
+        // and the applications' runtimes get no updates.
+        let changing = [
+            "join-tokens",
+            "nodes",
+            "projects",
+            "backup-schedules",
+            "trash",
+            "encryption",
+            "apps",
+            "app-settings",
+        ];
         assert_none(&stored, &stored.differences(&server.daemon, &changing).await);
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");

@@ -33,7 +33,7 @@ use self::upgrade::{FormerVersion, Period, Upgrade, UpgradePhase};
 use crate::{
     Digest, Epoch, Name, NodeId, ResourceId, Resources, Since, Timestamp,
     network::IpRange,
-    region::Region,
+    region::RegionSettings,
     root::{Recipe, Software},
 };
 
@@ -166,7 +166,7 @@ pub struct Database {
     pub main_schema: Option<Name>,
     /// The city's region when the database was created. It applies where neither the owner nor a dump states another.
     #[serde(default, with = "Since::<5>")]
-    pub defaults: Region,
+    pub defaults: RegionSettings,
 }
 
 /// Whether a database's disks are encrypted, and what can be derived from its `secret` without the project
@@ -300,7 +300,7 @@ impl Database {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
-            defaults: Region::default(),
+            defaults: RegionSettings::default(),
         }
     }
 

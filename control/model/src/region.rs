@@ -42,14 +42,14 @@ const COUNTRIES: [(&str, &str, &str); 30] = [
 ];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Region {
+pub struct RegionSettings {
     /// A name such as `Europe/Lisbon`; `None` for UTC.
     pub time_zone: Option<String>,
     /// A language tag such as `pt-PT`; `None` for the default of the engine or runtime.
     pub locale: Option<String>,
 }
 
-impl Region {
+impl RegionSettings {
     /// The region of a new city in the country with this code.
     pub fn of_country(code: &str) -> Self {
         let found = COUNTRIES.iter().find(|(country, ..)| country.eq_ignore_ascii_case(code));

@@ -90,7 +90,7 @@ pub struct SettingsChange {
     /// Requests updates now.
     pub updates_now: bool,
     pub restricts_hosts: Option<bool>,
-    /// This field and the next change the city's [region](crate::region::Region::change).
+    /// This field and the next change the city's [region](crate::region::RegionSettings::change).
     #[serde(default, with = "Since::<5>")]
     pub time_zone: Option<String>,
     #[serde(default, with = "Since::<5>")]

@@ -48,7 +48,7 @@ pub struct City {
     #[serde(default, with = "Since::<4>")]
     pub providers: BTreeMap<Name, Arc<Provider>>,
     #[serde(default, with = "Since::<5>")]
-    pub region: crate::region::Region,
+    pub region: crate::region::RegionSettings,
 }
 
 impl City {

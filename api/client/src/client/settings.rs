@@ -1,7 +1,7 @@
 //! Client methods for the city's settings and capacity.
 
 use reqwest::Method;
-use scp_model::region::Region;
+use scp_model::region::RegionSettings;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{
@@ -16,7 +16,7 @@ impl Client {
     /// Restricts who may add host names, and sets the country's time zone and locale. Those are the defaults
     /// for a new city but not for an upgraded one. The error is a warning to show to the user who creates the city.
     pub async fn configure_new_city(&self, country: &str) -> std::result::Result<(), String> {
-        let Region { time_zone, locale } = Region::of_country(country);
+        let RegionSettings { time_zone, locale } = RegionSettings::of_country(country);
         let change =
             SettingsChange { restricts_hosts: Some(true), time_zone, locale, ..SettingsChange::default() };
         self.change_settings(&change).await.map(drop).map_err(|error| {

@@ -1,6 +1,6 @@
 //! Routes for the city's settings and its maintenance switch.
 
-use scp_model::{Command, Subject, command::SettingsChange, database::locale, region::Region};
+use scp_model::{Command, Subject, command::SettingsChange, database::locale, region::RegionSettings};
 use scp_package::time_zone;
 
 use crate::{
@@ -62,7 +62,7 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
 
 fn respond(call: &Call) -> Answer {
     let (settings, now) = (call.state.settings, call.cluster().now());
-    let Region { time_zone, locale } = call.state.region();
+    let RegionSettings { time_zone, locale } = call.state.region();
     let view = v1::CitySettings {
         evacuation_delay_s: settings.evacuation_delay_s,
         rebuild_delay_s: settings.rebuild_delay_s,

@@ -38,7 +38,7 @@ use self::persistence::{FileAccess, Persistence};
 use crate::{
     Epoch, ImageId, Kind, Name, ResourceId, ResourceKey, Since,
     database::Engine,
-    region::Region,
+    region::RegionSettings,
     root::{Recipe, RootSpec, Software},
     sandbox::Power,
     site::Site,
@@ -126,7 +126,7 @@ pub struct Template {
     #[serde(default, with = "Since::<4>")]
     pub persistence: Option<Persistence>,
     #[serde(default, with = "Since::<5>")]
-    pub region: Region,
+    pub region: RegionSettings,
 }
 
 impl Template {
@@ -143,7 +143,7 @@ impl Template {
             restarts: 0,
             origin: None,
             persistence: None,
-            region: Region::default(),
+            region: RegionSettings::default(),
         }
     }
 

@@ -4,7 +4,7 @@ use scp_model::{
     EventKind, Name, Subject,
     command::{AdmitNode, CreateDepartment, CreateProject, InitCity, SetOvercommit, SettingsChange},
     message,
-    region::Region,
+    region::RegionSettings,
     tenancy::{City, CityRole, Quota},
     units::Overcommit,
 };
@@ -88,7 +88,7 @@ impl Effect for SetOvercommit {
 
 impl State {
     /// The city's time zone and locale.
-    pub fn region(&self) -> Region {
+    pub fn region(&self) -> RegionSettings {
         self.city.as_ref().map(|city| city.region.clone()).unwrap_or_default()
     }
 }

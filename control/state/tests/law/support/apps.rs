@@ -240,7 +240,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
             conflicts: Conflicts::Keep,
             inherited: ["uploads".to_owned()].into(),
         }),
-        region: scp_model::region::Region::of_country(line.setting("region").unwrap_or_default()),
+        region: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
         ..Template::new(package, line.number("memory").unwrap_or(128))
     };
     let job =

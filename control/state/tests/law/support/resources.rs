@@ -211,7 +211,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         extensions: list(line, "extensions").into_iter().map(words::name).collect(),
         from: versions::fetched(world, line).map(|files| files.source()),
         locale: line.setting("locale").map(str::to_owned),
-        defaults: scp_model::region::Region::of_country(line.setting("region").unwrap_or_default()),
+        defaults: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
         ..Database::new(engine(line), members, resources, secret)

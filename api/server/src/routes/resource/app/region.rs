@@ -7,7 +7,7 @@ use scp_model::{
         cron::{in_zone, split_zone},
     },
     database::locale,
-    region::Region,
+    region::RegionSettings,
 };
 use scp_package::time_zone;
 use scp_state::State;
@@ -28,7 +28,11 @@ pub(super) fn change(state: &State, template: &mut Template, body: &v1::AppChang
 }
 
 /// The time zone for new jobs that state none. `region` is the application's, with the request's change.
-pub(super) fn zone_of_new_jobs(state: &State, region: &Region, body: &v1::AppChange) -> Option<String> {
+pub(super) fn zone_of_new_jobs(
+    state: &State,
+    region: &RegionSettings,
+    body: &v1::AppChange,
+) -> Option<String> {
     match body.time_zone {
         Some(_) => region.time_zone.clone(),
         None => region.time_zone.clone().or(state.region().time_zone),

@@ -7,7 +7,7 @@ use scp_model::{
         Database, Engine, events, locale,
         settings::{self, Setting, Values},
     },
-    region::Region,
+    region::RegionSettings,
 };
 use scp_state::State;
 
@@ -101,7 +101,7 @@ pub(super) fn of_copy(state: &State, source: &Database) -> settings::Settings {
 }
 
 /// The default region of a new database: that of the database that is being restored, or else the city's.
-pub(super) fn defaults(state: &State, engine: Engine, source: Option<&Database>) -> Region {
+pub(super) fn defaults(state: &State, engine: Engine, source: Option<&Database>) -> RegionSettings {
     if let Some(source) = source {
         return source.defaults.clone();
     }

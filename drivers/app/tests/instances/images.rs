@@ -87,7 +87,7 @@ async fn an_image_starts_as_root_and_pid_1_with_nine_capabilities() {
     let node = Node::new();
     let script = "echo pid $$ $(id -u) $HOME $(grep CapEff /proc/$$/status)
         echo other:x:1001:1001::/:/bin/sh >>/etc/passwd; mkdir /run/app; chown other /run/app
-        echo by pid >/proc/1/fd/1; su clerk -c 'echo as $(/id -u) >/dev/stdout'
+        echo by pid >/proc/1/fd/1; start-stop-daemon -S -c clerk -p /none -x /bin/sh -- -c 'echo as $(/id -u) >/dev/stdout'
         exec httpd -f -p 3000 -u clerk -h /srv";
     let mut app =
         image(&node, json!({ "Cmd": command(script), "ExposedPorts": { "22/tcp": {}, "3000/tcp": {} } }));

@@ -286,9 +286,11 @@ async fn a_server_that_is_behind_is_named_with_what_it_holds_back_and_what_mends
     let first = city.cluster.snapshot().nodes.values().find(|it| it.id != node).map(|it| it.profile.clone());
     let first = first.expect("the first node");
     let told = format!(
-        "node second (release 0.0.9, level 3) is behind node {} (release {}, level 4); the city stays at level 1 until \
-         it is upgraded",
-        first.name, first.software
+        "node second (release 0.0.9, level {}) is behind node {} (release {}, level {PROTOCOL}); the city stays at level 1 \
+         until it is upgraded",
+        PROTOCOL - 1,
+        first.name,
+        first.software
     );
     assert_eq!(status["warnings"][0]["message"], told);
     let mends =

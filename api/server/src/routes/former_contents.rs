@@ -69,17 +69,18 @@ fn not_kept() -> Problem {
 
 /// Checks the protection of a volume, and of the VM that is reverted or boots from it.
 fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(), Problem> {
-    let refusal = |unprotect: &str, name: &Name| {
+    let refusal = |name: &Name, unprotect: String| {
         Problem::new(Code::WrongState, format!("{name} is protected, so its contents cannot be replaced"))
-            .remedy(format!("Remove the protection first: {unprotect} {name}"))
+            .remedy(format!("Remove the protection first: {unprotect}"))
     };
     let Subject::Resource(key) = Unit::Replica(id).subject() else { return Ok(()) };
     if let Some(volume) = state.resources.get(&key).filter(|volume| volume.is_protected) {
-        return Err(refusal("scpctl volume unprotect", &volume.name));
+        return Err(refusal(&volume.name, format!("scpctl volume unprotect {}", volume.name)));
     }
     let booted = state.spec_of::<Volume>(id).and_then(|volume| volume.vm.filter(|_| volume.is_root));
     let protected = vm.or(booted).and_then(|vm| state.compute.vms.get(&vm)).filter(|vm| vm.is_protected);
-    protected.map_or(Ok(()), |vm| Err(refusal("scpctl vm unprotect", &vm.spec.name)))
+    protected
+        .map_or(Ok(()), |vm| Err(refusal(&vm.spec.name, format!("scpctl vm unprotect {}", vm.spec.name))))
 }
 
 /// Whether a volume was ever opened, and is not partly written by an earlier revert.

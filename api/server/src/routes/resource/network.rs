@@ -173,10 +173,10 @@ impl Served for Router {
 
 /// Checks that no floating IP or public load balancer leads into a network.
 fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
-    let refusal = |entrance: &Resource, command: &str| {
+    let refusal = |entrance: &Resource, command: String| {
         let (network, name) = (reference(state, Kind::Network, network).name, &entrance.name);
         Problem::new(Code::InUse, format!("network {network} would stay open to the outside through {name}"))
-            .remedy(format!("Close that entrance first: {command} {name}"))
+            .remedy(format!("Close that entrance first: {command}"))
     };
 
     let is_inside =
@@ -184,7 +184,7 @@ fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
     for (resource, floating) in state.each::<FloatingIp>() {
         let forwarded = floating.forwards.iter().map(|forward| forward.port);
         if floating.port.into_iter().chain(forwarded).any(is_inside) {
-            return Err(refusal(resource, "scpctl floating-ip detach"));
+            return Err(refusal(resource, format!("scpctl floating-ip detach {}", resource.name)));
         }
     }
     for (resource, balancer) in state.each::<LoadBalancer>() {
@@ -193,7 +193,7 @@ fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
         if matches!(balancer.front, Front::Http(_) | Front::Tcp(_))
             && ports.any(|(_, port)| port.network == network)
         {
-            return Err(refusal(resource, "scpctl lb show"));
+            return Err(refusal(resource, format!("scpctl lb show {}", resource.name)));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ fn search(files: &[(&str, &str)]) -> LoginScan {
             input.env.insert(variable.into(), (*text).into());
             input.own_variables.insert(variable.into());
         } else if let Some(job) = file.strip_prefix('@') {
-            input.jobs.insert(job.parse().unwrap(), (*text).into());
+            input.jobs.insert(job.parse().expect("a valid name"), (*text).into());
         } else if file.rsplit('/').skip(1).all(logins::is_searched)
             && logins::is_read(file)
             && logins::is_relevant(file, text)

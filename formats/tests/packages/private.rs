@@ -103,12 +103,12 @@ fn closed(script: &str) -> String {
     let plan = prepare(&Request { path: Some(scratch.path("p")), ..Request::default() })
         .and_then(|it| Plan::new(&it, None));
     let list = |paths: &[_]| {
-        let paths = ClosedPaths::new(paths).unwrap();
+        let paths = ClosedPaths::new(paths).expect("valid patterns");
         PATHS.split_whitespace().filter(|path| paths.contains(path)).collect::<Vec<_>>().join(" ")
     };
     match plan {
         Ok(plan) => {
-            let program = Program::try_from(&plan.program).unwrap();
+            let program = Program::try_from(&plan.program).expect("a valid program");
             format!(
                 "push: {}; running: {};",
                 list(&program.closed_paths),

@@ -28,15 +28,6 @@ fn play(options: &Options, tables: &[&str]) {
     table::play_with_data(options, tables, 0);
 }
 
-/// Runs the table `SCP_TABLE`, a name or an absolute path without `.txt`, on `SCP_SERVERS` servers.
-#[test]
-#[ignore = "for trying rows while writing them"]
-fn a_table_by_hand() {
-    let table = std::env::var("SCP_TABLE").expect("SCP_TABLE names a table");
-    let count = std::env::var("SCP_SERVERS").map_or(1, |count| count.parse().unwrap());
-    play(&Options { count, libvirt: true }, &[&table]);
-}
-
 /// Every table-driven test loads all helper scripts, and bash would silently use the last of two functions with the same name.
 #[test]
 fn no_shell_function_is_defined_twice() {

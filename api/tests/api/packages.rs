@@ -146,6 +146,7 @@ async fn a_deployment_takes_over_nothing_by_its_name_alone() {
     city.delete("member", "/v1/apps/hr?purge=true").await.expect(204);
     let heir = deploy(json!({ "name": "hr", "database": "mysql", "take_over": true })).await.ok();
     assert_eq!((data(&heir), &heir["staff_only"]), (data(&first), &staff_only));
+    assert_eq!(heir["databases"][0]["user"], "hr-app-2", "the former login stays valid");
     assert_eq!(deploy(json!({ "name": "reports", "database": "hr" })).await.ok()["staff_only"], staff_only);
 }
 

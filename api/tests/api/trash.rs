@@ -130,3 +130,20 @@ async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
     city.get("member", &kept).await.problem("not_found");
     assert!(city.cluster.snapshot().storage.volumes.is_empty());
 }
+
+#[tokio::test]
+async fn an_early_purge_is_a_warning() {
+    use scp_model::{Actor, Command, command::PurgeFromTrash, trash::PurgeReason};
+    let city = FakeCity::risen().await;
+    let is_warned =
+        async || city.get("admin", "/v1/status").await.ok().to_string().contains("trash_purged_early");
+    volume(&city).await;
+    city.delete("member", "/v1/volumes/data").await.ok();
+    assert!(!is_warned().await);
+
+    let subject = city.cluster.snapshot().trash().next().expect("it was deleted").trash_subject();
+    let purge =
+        Command::PurgeFromTrash(PurgeFromTrash { subject, reason: PurgeReason::SpaceNeeded, basis: None });
+    city.cluster.apply_as(Actor::Leader(city.cluster.node), purge).result.expect("it is in the trash");
+    assert!(is_warned().await);
+}

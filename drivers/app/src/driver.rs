@@ -34,10 +34,7 @@ use tokio::{
 };
 
 use crate::{
-    filesystem::{
-        self,
-        written::{self, WrittenFiles},
-    },
+    filesystem::{self, written::WrittenFiles},
     job::{Job, LoginSearch},
     layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, read_json},
     logs, network, supervisor,

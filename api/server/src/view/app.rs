@@ -131,7 +131,7 @@ pub(crate) fn last_app(state: &State, data: &scp_model::resource::Resource) -> O
     Some(v1::LastApp {
         id: app.id.to_string(),
         name: app.name.to_string(),
-        staff_only: access_rule(&app.access),
+        staff_only: access_rule(state, &app.access),
     })
 }
 

@@ -218,7 +218,7 @@ const deploy = (staged: Staged, existing: Existing) =>
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", it.name), option("--db", it.database)],
       option("--import", fileArgument(it.dump || it.packaged_dump)),
-      it.take_over && `--take-over=${it.take_over}`,
+      !!it.take_over && `--take-over=${it.take_over}`,
       option("--instances", it.instances),
       option("--memory", it.memory_mib && size(Number(it.memory_mib))),
       [option("--runtime", it.runtime), option("--command", it.command), option("--conflicts", it.conflicts)],

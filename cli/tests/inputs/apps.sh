@@ -40,6 +40,7 @@ switch ($_GET['do'] ?? '') {
             exit('no database');
         }
     case 'login':
+        isset($_GET['pause']) && touch('uploads/paused') && sleep($_GET['pause']);
         try {
             $db = new mysqli('localhost', $_GET['user'], $_GET['password'], $_GET['name']);
             isset($_GET['install']) && $db->query('CREATE TABLE settings (n int PRIMARY KEY)');

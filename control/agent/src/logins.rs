@@ -19,9 +19,11 @@ pub fn clients(app: AppRecord<'_>, me: NodeId) -> impl Iterator<Item = (Epoch, &
 }
 
 /// The policies by database, and by the user of the binding.
+///
+/// A node gets those of all applications, because an instance still finishes its requests after it has left the state.
 pub(crate) fn policies(state: &State, me: NodeId) -> BTreeMap<ResourceId, BTreeMap<Name, LoginPolicy>> {
     let mut policies: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-    for app in state.apps().filter(|app| clients(*app, me).next().is_some()) {
+    for app in state.apps() {
         let status = &app.status.logins;
         let is_scanned = clients(app, me).all(|(_, instance)| status.scans.contains_key(&instance.release));
 

@@ -199,7 +199,7 @@ pub(super) fn typed_name(typed: &str) -> String {
     Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string())
 }
 
-/// Who has tried to log in to staff-only sites, as far as that is known.
+/// The known people who have tried to log in to staff-only sites.
 #[derive(Default)]
 pub(super) struct StaffMember {
     pub directory: Option<Name>,

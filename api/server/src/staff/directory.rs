@@ -74,7 +74,7 @@ pub(super) fn refusal(problem: Problem) -> Refusal {
     }
 }
 
-/// Those of a person's groups in a directory that staff-only sites name, spelled as in their rules.
+/// A person's groups in a directory that staff-only sites name, spelled as in their rules.
 fn named_by_sites(state: &State, directory: &Name, own: &BTreeSet<String>) -> BTreeSet<String> {
     let owners = state.resources_of(Kind::App).chain(state.resources_of(Kind::LoadBalancer));
     let mut named = BTreeSet::new();

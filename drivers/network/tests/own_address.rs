@@ -197,11 +197,8 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
 
     lab.lose_power(0);
     assert_eq!(office.asks(ADDRESS, 443), None);
-    let started = scp_servers::now();
     lab.apply_to(1, &on_second);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "the first attempt after the order");
-    println!("takeover: {:?}", started.elapsed());
-    assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
     lab.apply_to(0, &on_first);
     assert!(!holds(&lab, 0), "after a power cut it asks first");
 

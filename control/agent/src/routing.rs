@@ -98,7 +98,8 @@ impl Builder<'_> {
         self.routing.trusted_proxies = settings.trusted_proxies.iter().copied().collect();
         let mut pool = pool_name(resource.key());
         if !site.access.is_public() {
-            let (pool, access) = (std::mem::take(&mut pool), self.state.rule_in_force(&site.access));
+            let pool = std::mem::take(&mut pool);
+            let access = self.state.rule_in_force(&site.access);
             self.routing.restricted.push(RestrictedSite { owner: resource.id, pool, access });
         }
         if !site.access.groups.is_empty() {
@@ -247,8 +248,8 @@ impl Builder<'_> {
                     let (id, place) = (format!("{pool}-{}", head.epoch.0), self.place(head.node)?);
                     Some(Backend { id, place, namespace, address, is_draining: false })
                 });
-                if let Some(((_, router), address)) =
-                    router.zip(share.open_address()).filter(|_| port != APPEND_LOCK_PORT)
+                if port != APPEND_LOCK_PORT
+                    && let Some(((_, router), address)) = router.zip(share.open_address())
                 {
                     let address = (IpAddr::V4(address), port).into();
                     let namespace = Some(router.namespace());

@@ -199,7 +199,10 @@ pub enum Membership {
 impl Image {
     /// When the image is deleted by itself. A protected image stays.
     pub fn expires_at(&self) -> Option<Timestamp> {
-        self.settings.expires_at.filter(|_| !self.settings.is_protected && !self.is_deleted)
+        if self.settings.is_protected || self.is_deleted {
+            return None;
+        }
+        self.settings.expires_at
     }
 
     pub fn is_in_replicas(&self) -> bool {

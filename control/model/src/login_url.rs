@@ -128,9 +128,9 @@ fn without_scope(rest: &str) -> &str {
 /// Whether a URL parser would find `HOST` or `HOST:PORT` at the end of this authority.
 fn ends_with_server(authority: &str) -> bool {
     let server = authority.rsplit('@').next().unwrap_or_default();
-    match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
-        Some((_, port)) => port.parse::<u16>().is_ok(),
-        None => !server.is_empty(),
+    match server.rsplit_once(':') {
+        Some((_, port)) if !server.ends_with(']') => port.parse::<u16>().is_ok(),
+        _ => !server.is_empty(),
     }
 }
 

@@ -93,7 +93,7 @@ pub struct Share {
 impl Share {
     /// The address at which the guests of its network reach the share, unless it is private.
     pub fn open_address(self) -> Option<Ipv4Addr> {
-        self.address.filter(|_| !self.is_private)
+        if self.is_private { None } else { self.address }
     }
 }
 

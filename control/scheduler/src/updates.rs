@@ -27,8 +27,10 @@ pub(crate) fn updates(round: &Round<'_>, room: usize) -> Vec<Command> {
     }
     if !state.settings.allows_updates(round.view.now) {
         let is_urgent = |app: AppRecord<'_>| is_unguarded(round, app) && has_served_files(app);
-        let is_allowed = room > 0 && !state.settings.is_in_maintenance(round.view.now);
-        return Vec::from_iter(next_app(round, is_urgent).filter(|_| is_allowed));
+        if room == 0 || state.settings.is_in_maintenance(round.view.now) {
+            return Vec::new();
+        }
+        return Vec::from_iter(next_app(round, is_urgent));
     }
 
     let databases = state.each::<Database>().filter_map(|(resource, database)| {

@@ -121,10 +121,12 @@ impl Project {
         };
         if candidates.iter().any(is_public) {
             candidates.retain(is_public);
-        } else if let Some((name, port)) =
-            candidates.first().filter(|_| !self.is_staff_only && earlier.is_none())
+        } else if !self.is_staff_only
+            && earlier.is_none()
+            && let Some((name, port)) = candidates.first()
         {
-            let (address, first) = (&port.address, port.first);
+            let address = &port.address;
+            let first = port.first;
             let remedy =
                 format!("To publish it, add --web {name}:{first}. To restrict it, add --staff-network CIDR");
             self.report.warn(

@@ -29,8 +29,11 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     let mut by_kind: BTreeMap<Private, Vec<&str>> = BTreeMap::new();
     for file in index.files.iter().filter(|file| !serving.allows(file)) {
         let is_internal = is_war && ["WEB-INF", "META-INF"].iter().any(|it| path::is_within(file, it));
+        if is_internal {
+            continue;
+        }
         let around = directories.iter().filter(|directory| path::is_within(file, directory));
-        let Some(directory) = around.max_by_key(|directory| directory.len()).filter(|_| !is_internal) else {
+        let Some(directory) = around.max_by_key(|directory| directory.len()) else {
             continue;
         };
         let by_name = Private::by_name(file[directory.len()..].trim_start_matches('/'));

@@ -117,10 +117,10 @@ pub(super) fn read_commands(scope: &Scope<'_>, document: &Document<'_>, statemen
         let is_postgres = command[1].starts_with('p');
         let mut words = ARGUMENT.find_iter(&command[2]).map(|word| expand(word.as_str()));
         while let Some(word) = words.next() {
-            let (option, attached) = match word.split_once('=').filter(|_| word.starts_with("--")) {
-                Some(pair) => pair,
-                None if word.starts_with("--") => (word.as_str(), ""),
-                None => word.split_at_checked(2).filter(|_| word.starts_with('-')).unwrap_or(("", &word)),
+            let (option, attached) = match word.as_bytes() {
+                [b'-', b'-', ..] => word.split_once('=').unwrap_or((&word, "")),
+                [b'-', ..] => word.split_at_checked(2).unwrap_or(("", &word)),
+                _ => ("", word.as_str()),
             };
             let mut value = || if attached.is_empty() { words.next() } else { Some(attached.to_owned()) };
             match option {
@@ -137,7 +137,7 @@ pub(super) fn read_commands(scope: &Scope<'_>, document: &Document<'_>, statemen
 
         let name = Value(name.unwrap_or_default());
         let is_url = read_string(&name, statements);
-        if let Some(user) = user.filter(|_| !is_url) {
+        if !is_url && let Some(user) = user {
             statements.add_login(&Value(user), &Value(password));
             statements.add_name(&name);
         }

@@ -125,7 +125,10 @@ impl<'a> Document<'a> {
         for at in range.clone() {
             nesting += i32::from(b"([{".contains(&code[at])) - i32::from(b")]}".contains(&code[at]));
             let operator = operators.iter().find(|operator| code[at..].starts_with(operator.as_bytes()));
-            if let Some(operator) = operator.filter(|_| nesting == 0 && at >= start) {
+            if nesting == 0
+                && at >= start
+                && let Some(operator) = operator
+            {
                 parts.push(start..at);
                 start = at + operator.len();
             }
@@ -154,7 +157,8 @@ fn xml_setting(found: &Captures<'_>) -> Option<Setting> {
 }
 
 fn assignment(source: &Source<'_>, found: &Captures<'_>) -> Option<Setting> {
-    let (offset, start) = (found.get_match().start(), found.get_match().end());
+    let offset = found.get_match().start();
+    let start = found.get_match().end();
     let is_assignment = match &found[2] {
         "==" | "::" => false,
         ":" => source.syntax != Syntax::Php,
@@ -234,7 +238,7 @@ impl Evaluation<'_> {
             let values: Vec<Value> = alternatives.iter().map(|part| self.code(document, part)).collect();
             let chosen = values.iter().find(|value| value.known().is_some_and(|text| !text.is_empty()));
             // The empty default of a form's field states no password.
-            let last = values.last().filter(|_| !VISITOR_INPUT.is_match(text));
+            let last = if VISITOR_INPUT.is_match(text) { None } else { values.last() };
             return chosen.or(last).cloned().unwrap_or_else(Value::unknown);
         }
         let is_php = document.source.syntax == Syntax::Php;
@@ -244,7 +248,8 @@ impl Evaluation<'_> {
         }
 
         let quoted = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-        if let Some(content) = quoted('"').filter(|_| is_php).or_else(|| quoted('`')) {
+        let php_template = if is_php { quoted('"') } else { None };
+        if let Some(content) = php_template.or_else(|| quoted('`')) {
             self.template(document, content, range.start)
         } else if let Some(content) = quoted('\'').or_else(|| quoted('"')) {
             Value(content.replace("\\'", "'").replace("\\\"", "\"").replace("\\\\", "\\"))
@@ -272,7 +277,7 @@ impl Evaluation<'_> {
             }
             let name = found.get(2).or(found.get(3)).or(found.get(5)).map_or("", |name| name.as_str());
             let is_settings = matches!(document.source.syntax, Syntax::Plain | Syntax::Xml);
-            let from_env = self.scope.env.get(name).filter(|_| is_settings).cloned();
+            let from_env = if is_settings { self.scope.env.get(name).cloned() } else { None };
             let default = found.get(4).map(|default| default.as_str().to_owned());
             from_env.or(default).unwrap_or_else(|| self.reference(document, name, offset).0)
         });

@@ -100,7 +100,8 @@ pub(super) async fn counted(
     policy: Policy,
     bind: impl Future<Output = Result<Password, Problem>>,
 ) -> Result<Password, Problem> {
-    let (binds, cluster) = (&server.shared.providers.binds, &*server.shared.cluster);
+    let binds = &server.shared.providers.binds;
+    let cluster = &*server.shared.cluster;
     let mut shard = binds.shards[binds.hasher.hash_one(subject) as usize % LOGINS_MAX].lock().await;
     let state = cluster.read(Consistency::Stale).await?.state;
     let now = cluster.now();

@@ -184,7 +184,8 @@ pub(crate) async fn check_password(
         for name in ldap_names(state) {
             match locate(server, state, &name, who).await {
                 Ok(Some((provider, connection, entry))) => {
-                    let (subject, login) = (connection.subject(&entry), entry.login());
+                    let subject = connection.subject(&entry);
+                    let login = entry.login();
                     let account = bind(server, state, &provider, connection, &entry, password).await;
                     if account.is_err() {
                         tracing::info!(directory = %name, account = entry.dn(), %address, "a login has failed");

@@ -36,9 +36,11 @@ pub(super) struct Replaced<'a> {
 /// Prepares `command`: refuses it if it replaces protected data, and otherwise keeps that data.
 pub(super) async fn keep(call: &Call, replaced: Replaced<'_>, command: &Command) -> Result<(), Problem> {
     let state = &*call.state;
-    let Some(project) = state.project_concerned(command).filter(|_| call.repeated().is_none()) else {
+    let Some(project) = state.project_concerned(command) else { return Ok(()) };
+    if call.repeated().is_some() {
         return Ok(());
-    };
+    }
+
     // A lost volume has nothing to protect, and a revert is its way back.
     let is_there = |id: &ResourceId| state.storage.volumes.get(id).is_some_and(|status| !status.is_lost());
     let mut volumes: Vec<ResourceId> = replaced.volumes.iter().copied().filter(is_there).collect();
@@ -77,7 +79,7 @@ fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(),
     if let Some(volume) = state.resources.get(&key).filter(|volume| volume.is_protected) {
         return Err(refusal(&volume.name, format!("scpctl volume unprotect {}", volume.name)));
     }
-    let booted = state.spec_of::<Volume>(id).and_then(|volume| volume.vm.filter(|_| volume.is_root));
+    let booted = state.spec_of::<Volume>(id).filter(|volume| volume.is_root).and_then(|volume| volume.vm);
     let protected = vm.or(booted).and_then(|vm| state.compute.vms.get(&vm)).filter(|vm| vm.is_protected);
     protected
         .map_or(Ok(()), |vm| Err(refusal(&vm.spec.name, format!("scpctl vm unprotect {}", vm.spec.name))))

@@ -319,7 +319,8 @@ pub(crate) async fn delete(
 pub fn is_in_no_vm_snapshot(state: &scp_state::State, image: &Image) -> Result<(), Problem> {
     let Some(part) = &image.snapshot else { return Ok(()) };
     let Some(vm) = state.compute.vms.get(&part.vm) else { return Ok(()) };
-    let (snapshot, vm) = (&part.name, &vm.spec.name);
+    let snapshot = &part.name;
+    let vm = &vm.spec.name;
     Err(Problem::new(
         Code::InUse,
         format!("image {} is a disk of snapshot {snapshot} of VM {vm}", image.name),

@@ -285,7 +285,9 @@ async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Probl
         }
         create(call, &import).await?;
     }
-    if let Some(source) = import.source.filter(|_| call.state.level >= Level::FIFTH) {
+    if call.state.level >= Level::FIFTH
+        && let Some(source) = import.source
+    {
         copy_own_groups(call, source.snapshot.vm, import.id).await?;
     }
     release_images(call, import.id).await

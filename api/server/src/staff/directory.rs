@@ -209,7 +209,8 @@ pub(super) async fn finish_oidc(
 }
 
 pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> Result<Person, Refusal> {
-    let (token, subject) = (person.refresh_token(), person.account());
+    let token = person.refresh_token();
+    let subject = person.account();
     let provider = Opened::named(server, state, person.directory()).map_err(refusal)?;
     let Some(issuer) = provider.settings.issuer() else {
         let now = server.shared.cluster.now();

@@ -33,7 +33,10 @@ fn comparable(name: &str) -> String {
 /// names are stored may have done so before, and therefore keeps the login name.
 fn held_name<'a>(user: &'a User, newcomer: Option<&User>) -> Option<&'a str> {
     let is_earlier = newcomer.is_none_or(|newcomer| user.created_at < newcomer.created_at);
-    let login = user.external.as_ref().filter(|_| is_earlier && user.enabled).map(|account| &account.login);
+    let login = match &user.external {
+        Some(account) if is_earlier && user.enabled => Some(&account.login),
+        _ => None,
+    };
     user.staff_name.as_ref().or(login).map(String::as_str)
 }
 

@@ -10,7 +10,8 @@ use crate::providers;
 /// The group that a text names, with its directories. Their set is empty if the rule cannot store one yet.
 fn parse<'a>(state: &State, before: &AccessRule, text: &'a str) -> Result<(&'a str, BTreeSet<Name>), String> {
     // The name of an OpenID group can contain a colon.
-    if let Some((prefix, group)) = text.split_once(':').filter(|_| !before.groups.contains(text))
+    if !before.groups.contains(text)
+        && let Some((prefix, group)) = text.split_once(':')
         && let Ok((directory, _)) = providers::find(state, prefix)
     {
         return Ok((group.trim(), [directory.clone()].into()));
@@ -20,7 +21,11 @@ fn parse<'a>(state: &State, before: &AccessRule, text: &'a str) -> Result<(&'a s
     }
 
     let all: BTreeSet<Name> = state.providers().map(|(name, _)| name.clone()).collect();
-    let Some(first) = all.first().filter(|_| all.len() > 1) else { return Ok((text, all)) };
+    let first = match all.first() {
+        Some(first) if all.len() > 1 => first,
+        _ => return Ok((text, all)),
+    };
+
     // A repeated push means the same group as before, also after the city has got another directory.
     let kept = before.directories.get(text).map(|names| names & &all).filter(|names| !names.is_empty());
     kept.map(|names| (text, names)).ok_or_else(|| {

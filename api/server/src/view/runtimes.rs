@@ -240,7 +240,8 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
-    let (services, settings) = (services(state, seen.at), state.settings);
+    let services = services(state, seen.at);
+    let settings = state.settings;
     let shown = |is_concerned: &dyn Fn(&Service<'_>) -> bool| {
         let concerned = services.iter().filter(|service| is_concerned(service));
         let titles: Vec<String> = concerned

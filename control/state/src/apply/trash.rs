@@ -231,8 +231,8 @@ impl Change<'_> {
         let project = entry.project.expect("kinds with a trash belong to projects");
         let oldest = self.state.trash_of(project).next().map(Resource::key);
         if self.state.level < Level::FIFTH
-            && let Some(oldest) =
-                oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
+            && self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX
+            && let Some(oldest) = oldest
         {
             self.purge(oldest, PurgeReason::TooMany);
         }
@@ -298,7 +298,10 @@ impl Change<'_> {
 
     /// Deletes what reverts have replaced on a volume, which would otherwise keep the purged volume's replicas.
     fn drop_former_contents(&mut self, key: ResourceKey) {
-        let images = self.state.former_contents(key.id).filter(|_| key.kind == Kind::Volume);
+        if key.kind != Kind::Volume {
+            return;
+        }
+        let images = self.state.former_contents(key.id);
         for id in images.map(|image| image.id).collect::<Vec<_>>() {
             RetireImage { id }.apply(self).expect("an image that expires is neither protected nor deleted");
         }

@@ -33,7 +33,8 @@ impl State {
             Spec::Port(port) => port.vm.is_some() && port.vm != group.made_for,
             other => other.kind() == Kind::App,
         };
-        group.made_for.filter(|_| !self.users_of(group.key()).any(is_foreign))
+        let is_shared = self.users_of(group.key()).any(is_foreign);
+        if is_shared { None } else { group.made_for }
     }
 
     fn resource_of_project(&self, key: ResourceKey, project: ProjectId) -> Result<Resource, Rejection> {

@@ -83,7 +83,8 @@ impl Copier<'_> {
 
         for entry in fs::read_dir(through(&source))? {
             let entry = entry?;
-            let (from, to) = (from.join(entry.file_name()), to.join(entry.file_name()));
+            let from = from.join(entry.file_name());
+            let to = to.join(entry.file_name());
             let kind = entry.file_type()?;
             if kind.is_dir() {
                 self.directory(&from, &to)?;

@@ -57,7 +57,8 @@ pub(super) struct Guard {
 
 /// The release's closed paths. One without any may have been pushed before they were detected, so its package is searched.
 pub(super) async fn closed_paths(instance: &Instance, files: &Filesystem) -> io::Result<Vec<ClosedPath>> {
-    let (spec, program) = (&instance.spec, &instance.spec.order.program);
+    let spec = &instance.spec;
+    let program = &instance.spec.order.program;
     let has_package = spec.order.work == Work::Web && program.runtime != Runtime::Oci;
     if !program.closed_paths.is_empty() || !has_package || spec.order.own_service().is_some() {
         return Ok(program.closed_paths.clone());
@@ -148,7 +149,8 @@ impl Guard {
     }
 
     async fn is_private(&self, path: &Path) -> io::Result<bool> {
-        let (root, own_path) = (self.root.clone(), path.to_owned());
+        let root = self.root.clone();
+        let own_path = path.to_owned();
         let open = move || {
             let file = root.file(&own_path)?;
             let found = file.metadata()?;
@@ -161,7 +163,8 @@ impl Guard {
         }
 
         let name = in_package(&path.to_string_lossy()).to_owned();
-        let (own_file, own_name) = (file.clone(), name.clone());
+        let own_file = file.clone();
+        let own_name = name.clone();
         let classify = move || {
             let head = read_head(own_file.file())?;
             io::Result::Ok((!is_archive(&head)).then(|| by_content(&own_name, &head).is_some()))

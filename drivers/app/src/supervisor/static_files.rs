@@ -92,7 +92,8 @@ impl StaticFiles {
         let is_denied = self.serving.denies(in_package(dir), &name.to_string_lossy());
         let (path, root, owner) = (Path::new(dir).join(&name), self.root.clone(), self.owner.clone());
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-        let (dir, own_path) = (dir.to_owned(), path.clone());
+        let dir = dir.to_owned();
+        let own_path = path.clone();
         let (file, metadata) =
             spawn_blocking(move || open_as(&owner, &root, &dir, &own_path)).await.ok()?.ok()?;
         if is_denied || self.guard.denies_file(&path).await {

@@ -49,7 +49,9 @@ impl Served for App {
     }
 
     async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
-        if let Some(app) = call.state.app(resource.id).filter(|_| !view.services.is_empty()) {
+        if !view.services.is_empty()
+            && let Some(app) = call.state.app(resource.id)
+        {
             view.services = view::app_services(app, &services::facts(call, app).await);
         }
     }

@@ -166,15 +166,18 @@ impl Served for Router {
         after: &Self,
         body: &Self::Change,
     ) -> Result<(), Problem> {
-        let mut leaving = self.networks.difference(&after.networks).filter(|_| !body.disconnect.is_empty());
-        leaving.try_for_each(|network| is_closed(state, *network))
+        if body.disconnect.is_empty() {
+            return Ok(());
+        }
+        self.networks.difference(&after.networks).try_for_each(|network| is_closed(state, *network))
     }
 }
 
 /// Checks that no floating IP or public load balancer leads into a network.
 fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
     let refusal = |entrance: &Resource, command: String| {
-        let (network, name) = (reference(state, Kind::Network, network).name, &entrance.name);
+        let network = reference(state, Kind::Network, network).name;
+        let name = &entrance.name;
         Problem::new(Code::InUse, format!("network {network} would stay open to the outside through {name}"))
             .remedy(format!("Close that entrance first: {command}"))
     };

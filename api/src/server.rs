@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use scp_cluster::Cluster;
-#[cfg(fuzzing)]
-pub use scp_server::fuzz;
 pub use scp_server::{
     Action, Bundle, Claims, Code, Denial, FromCity, Identity, Options, PasswordCost, Scope, TOKEN_CHARACTERS,
     Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, release_node, seen_here,

@@ -36,7 +36,6 @@ pub mod certificate;
 pub mod city;
 pub mod client;
 pub mod clock;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 pub mod gossip;

@@ -42,7 +42,6 @@ mod core;
 mod delays;
 pub mod disk;
 pub mod error;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 mod idle_thread;

@@ -1,8 +1,37 @@
-//! Entry point for the fuzz target of access tokens. Compiled for fuzzing only.
+//! Entry points for `tools/fuzz`. Each returns whether it has accepted its input.
 
-/// Parses arbitrary text as a client's access token.
-pub fn access_token(text: &str) {
-    let _ = super::credential::Credential::parse(text);
-    let _ = super::token::parse(text, super::token::Purpose::Session);
-    let _ = super::token::parse_scoped(text);
+use std::collections::BTreeMap;
+
+use data_encoding::BASE64;
+
+use crate::{
+    coded::matcher,
+    credential::Credential,
+    routes::resource::certificate::formats,
+    token::{self, Purpose},
+    v1::CertificateFiles,
+};
+
+/// Parses a client's access token, before its signature is verified.
+pub fn access_token(text: &str) -> bool {
+    let accepted = [
+        Credential::parse(text).is_ok(),
+        token::parse(text, Purpose::Session).is_ok(),
+        token::parse_scoped(text).is_ok(),
+    ];
+    accepted.contains(&true)
+}
+
+/// Finds the templates of a sentence, which can quote what a user has typed.
+pub fn sentence(text: &str) -> bool {
+    let mut coded = BTreeMap::new();
+    matcher::recognize(text, &mut coded);
+    !coded.is_empty()
+}
+
+/// Converts an uploaded file to PEM, and returns whether it has a private key.
+pub fn certificate_file(bytes: &[u8]) -> bool {
+    let encoded = vec![BASE64.encode(bytes)];
+    formats::convert(CertificateFiles { chain: String::new(), key: String::new(), encoded, password: None })
+        .is_ok()
 }

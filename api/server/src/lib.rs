@@ -38,7 +38,6 @@ mod event_cache;
 pub(crate) mod event_visibility;
 mod faults;
 pub mod frame;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 mod idempotency;

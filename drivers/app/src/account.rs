@@ -28,7 +28,7 @@ impl Account {
         Self::parse(stated, &passwd, &group)
     }
 
-    fn parse(stated: &str, passwd: &str, group: &str) -> io::Result<Self> {
+    pub(crate) fn parse(stated: &str, passwd: &str, group: &str) -> io::Result<Self> {
         let (name, group_name) = stated.split_once(':').unwrap_or((stated, ""));
         let name = if name.is_empty() { "0" } else { name };
         let (users, groups) = (rows(passwd, 6), rows(group, 4));

@@ -46,6 +46,8 @@ mod account;
 mod bridge;
 mod driver;
 mod filesystem;
+#[doc(hidden)]
+pub mod fuzz;
 mod job;
 mod layout;
 mod logs;

@@ -28,6 +28,8 @@ mod conversion;
 pub mod driver;
 mod engine;
 mod engine_log;
+#[doc(hidden)]
+pub mod fuzz;
 mod gate;
 mod lease;
 mod mariadb;
@@ -55,9 +57,6 @@ pub use backup::{
 };
 pub use driver::{Config, Databases};
 pub use paths::Paths;
-#[cfg(fuzzing)]
-#[doc(hidden)]
-pub use session::fuzz;
 
 /// Runs the proxy, or stops the engines, if the command line says so.
 pub fn run(arguments: &[String]) -> Option<std::io::Result<()>> {

@@ -481,3 +481,10 @@ impl Engine for MariaDb {
         Ok(self.asked() == Some(Asked::Nobody) || column(&confirmers, "Value") != "0")
     }
 }
+
+/// Reads a binlog in every way, for fuzzing.
+pub(crate) async fn is_binlog(file: &std::path::Path) -> bool {
+    let transactions = binlog::transactions(vec![file.to_owned()]).await.unwrap_or_default();
+    let last = transactions.last().map(binlog::Transaction::position);
+    binlog::before(file).is_ok() || last.is_some()
+}

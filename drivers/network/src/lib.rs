@@ -90,6 +90,8 @@ mod dnsmasq;
 mod driver;
 mod entries;
 mod floating;
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(test)]
 mod golden;
 mod handover;

@@ -49,6 +49,8 @@ use std::io;
 pub use certificate::{CertificateInfo, inspect, load as load_certificate};
 pub use control::{is_peer_request, open_backend, open_for_peer, open_pool, socket};
 pub use limits::Limits;
+#[doc(hidden)]
+pub use serve::fuzz;
 pub use stats::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, Stats};
 pub use supervisor::{Config, Router};
 

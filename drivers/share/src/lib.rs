@@ -36,7 +36,6 @@
 mod append_lock;
 mod client;
 mod fuse;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 mod rpc;

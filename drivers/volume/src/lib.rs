@@ -28,7 +28,6 @@ mod daemon;
 pub mod disks;
 pub mod driver;
 pub mod frozen;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 pub mod gate;

@@ -404,11 +404,10 @@ impl Task {
     }
 }
 
-/// Decodes a message as the gossip lane does.
-#[cfg(fuzzing)]
-pub(crate) fn fuzz(bytes: &[u8]) {
-    let _ = link::decode(bytes, &mut link::unpacker());
-    let _ = circle::heard(&String::from_utf8_lossy(bytes));
+/// Decodes a message as the gossip lane does, for fuzzing.
+pub(crate) fn is_message(bytes: &[u8]) -> bool {
+    link::decode(bytes, &mut link::unpacker()).is_some()
+        || circle::heard(&String::from_utf8_lossy(bytes)).is_some()
 }
 
 #[cfg(test)]

@@ -32,7 +32,6 @@ mod crash_test;
 #[cfg(test)]
 mod damage_test;
 mod format;
-#[cfg(fuzzing)]
 pub(crate) mod fuzz;
 #[cfg(test)]
 mod golden_test;

@@ -169,7 +169,7 @@ impl Slot {
 }
 
 /// Matches a sentence and its nested phrases against the templates, and adds each match to `coded`.
-pub(super) fn recognize<'a>(sentence: &'a str, coded: &mut BTreeMap<&'a str, CodedMessage>) {
+pub(crate) fn recognize<'a>(sentence: &'a str, coded: &mut BTreeMap<&'a str, CodedMessage>) {
     if sentence.len() > SENTENCE_BYTES_MAX {
         return;
     }

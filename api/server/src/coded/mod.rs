@@ -6,7 +6,7 @@
 //! The codes are found by matching templates, because many sentences exist only as text: the state of release 0.3 stores them,
 //! and servers report them to each other. `web/test/coded.mjs` checks the templates against the sources and the translations.
 
-mod matcher;
+pub(crate) mod matcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 

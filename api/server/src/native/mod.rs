@@ -33,7 +33,6 @@
 
 mod city;
 mod client;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 mod session;

@@ -138,7 +138,7 @@ fn malformed() -> io::Error {
 }
 
 /// Each entry is `/INODE/MODE/UID/GID/NAME/SIZE/` and a newline. A name can contain newlines, but no slash.
-fn parse_listing(printed: &[u8]) -> Option<Vec<(OsString, Inode)>> {
+pub(super) fn parse_listing(printed: &[u8]) -> Option<Vec<(OsString, Inode)>> {
     let fields: Vec<&[u8]> = printed.strip_prefix(b"/")?.split(|byte| *byte == b'/').collect();
     let mut entries = Vec::new();
     for entry in fields.chunks(7) {
@@ -152,7 +152,7 @@ fn parse_listing(printed: &[u8]) -> Option<Vec<(OsString, Inode)>> {
 }
 
 /// Parses the output of `stat`, and also returns the inode's size.
-fn parse_stat(text: &str) -> Option<(Stat, u64)> {
+pub(super) fn parse_stat(text: &str) -> Option<(Stat, u64)> {
     let size = number(text, "Size:", 10)?;
     let (kind, size_bytes) = match field(text, "Type:")?.split(' ').next()? {
         "regular" => (SavedFileKind::File, size),
@@ -174,7 +174,7 @@ fn parse_stat(text: &str) -> Option<(Stat, u64)> {
 }
 
 /// The target of a link that is stored in its inode, which `cat` cannot read.
-fn inline_target(printed: &[u8], length: usize) -> Option<&[u8]> {
+pub(super) fn inline_target(printed: &[u8], length: usize) -> Option<&[u8]> {
     let printed = printed.strip_suffix(b"\"\n")?;
     let (before, target) = printed.split_at(printed.len().checked_sub(length)?);
     before.ends_with(b"Fast link dest: \"").then_some(target)

@@ -9,6 +9,8 @@
 
 mod disks;
 mod ext4;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod job;
 mod ntfs;
 pub mod receive;

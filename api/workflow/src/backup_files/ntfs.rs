@@ -87,7 +87,7 @@ impl FileSystem for Ntfs {
     }
 }
 
-fn parse_listing(printed: &str, directory: &str) -> Option<Vec<(OsString, Inode)>> {
+pub(super) fn parse_listing(printed: &str, directory: &str) -> Option<Vec<(OsString, Inode)>> {
     let mut entries = Vec::new();
     for line in printed.split_terminator('\n') {
         let (inode, name) = line.trim_start().split_once(' ')?;
@@ -99,7 +99,7 @@ fn parse_listing(printed: &str, directory: &str) -> Option<Vec<(OsString, Inode)
     Some(entries)
 }
 
-fn parse_stat(text: &str) -> Option<Stat> {
+pub(super) fn parse_stat(text: &str) -> Option<Stat> {
     let unnamed = |kind: &str| {
         text.split("\nDumping attribute ")
             .find(|it| it.starts_with(kind) && !it.contains("\tAttribute name:"))

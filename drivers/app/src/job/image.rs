@@ -115,7 +115,7 @@ struct Platform {
 /// The paths of an image's parts, as `docker save` lists them.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Parts {
+pub(crate) struct Parts {
     config: String,
     layers: Vec<String>,
 }
@@ -158,11 +158,10 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
     Err(io::Error::other(format!("index.json lists no image for {}", architecture())))
 }
 
-/// Applies an image's layers to a new directory. Returns the [`ImageConfig`] as JSON.
-pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String> {
-    let layout = Tree::rooted(&transfer.from, None)?;
-    let parts = parts(&layout)?;
-    let ConfigFile { architecture: built_for, config } = parse(&layout, &parts.config)?;
+/// Finds an image's parts and its configuration, and checks that this server can run it.
+pub(crate) fn describe(layout: &Tree) -> io::Result<(Parts, ImageConfig)> {
+    let parts = parts(layout)?;
+    let ConfigFile { architecture: built_for, config } = parse(layout, &parts.config)?;
     if let Some(other) = built_for.filter(|it| it != architecture()) {
         let own = architecture();
         return Err(io::Error::other(format!("it was built for {other}; build it for linux/{own}")));
@@ -170,6 +169,13 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
     if parts.layers.len() > LAYERS_MAX {
         return Err(io::Error::other(format!("it has more than {LAYERS_MAX} layers")));
     }
+    Ok((parts, config.unwrap_or_default()))
+}
+
+/// Applies an image's layers to a new directory. Returns the [`ImageConfig`] as JSON.
+pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String> {
+    let layout = Tree::rooted(&transfer.from, None)?;
+    let (parts, config) = describe(&layout)?;
     let layers: io::Result<Vec<_>> =
         parts.layers.iter().map(|path| layout.file(path).context(path)).collect();
     let (layers, mut budget) = (layers?, Budget::new(transfer.mib_max));
@@ -189,5 +195,5 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
             _ => extract(layer, kind, &mut budget),
         }?;
     }
-    Ok(serde_json::to_string(&ImageConfig { reference, id: Some(id), ..config.unwrap_or_default() })?)
+    Ok(serde_json::to_string(&ImageConfig { reference, id: Some(id), ..config })?)
 }

@@ -96,7 +96,7 @@ async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
 }
 
 /// The name in a standard query with one question, and the offset of that question's end.
-fn question(query: &[u8]) -> Option<(String, usize)> {
+pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
     query.get(..HEADER_BYTES).filter(|it| it[2] & 0xf8 == 0 && it[4..6] == [0, 1])?;
     let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
     while let length @ 1.. = usize::from(*query.get(at)?) {
@@ -107,13 +107,13 @@ fn question(query: &[u8]) -> Option<(String, usize)> {
     (end <= query.len()).then(|| (labels.join("."), end))
 }
 
-fn find(hosts: &str, name: &str) -> Option<Ipv4Addr> {
+pub(super) fn find(hosts: &str, name: &str) -> Option<Ipv4Addr> {
     let mut lines = hosts.lines().filter_map(|line| line.split_once(' '));
     lines.find(|it| it.1.split(' ').any(|host| host.eq_ignore_ascii_case(name)))?.0.parse().ok()
 }
 
 /// Builds the reply to `query`, which ends with its question. Without an address, it reports a failure.
-fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
+pub(super) fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     let mut reply = query.to_vec();
     // Set the flags QR and RA, and copy RD from the query.
     reply[2] = 0x80 | (query[2] & 0x01);

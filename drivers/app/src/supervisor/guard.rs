@@ -200,13 +200,13 @@ impl Guard {
 }
 
 /// Decodes a path without the parameters of its segments, such as `;jsessionid=1`, as Java's servers do.
-fn without_parameters(encoded: &str) -> String {
+pub(super) fn without_parameters(encoded: &str) -> String {
     let segments: Vec<&str> = encoded.split('/').filter_map(|segment| segment.split(';').next()).collect();
     percent_decode_str(&segments.join("/")).decode_utf8_lossy().into_owned()
 }
 
 /// Resolves `.`, `..` and repeated slashes.
-fn normalised(path: &str) -> String {
+pub(super) fn normalised(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/') {
         match segment {

@@ -5,8 +5,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use lettre::Address;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::{TcpStream, UnixStream},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    net::UnixStream,
     sync::Semaphore,
     task::spawn_blocking,
     time::timeout,
@@ -37,25 +37,39 @@ pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
     for listener in instance.network.listen_at_localhost(PORT)? {
         let (instance, mails) = (instance.clone(), mails.clone());
         net::serve(listener, SESSIONS_MAX, move |stream| {
-            let (instance, mails) = (instance.clone(), mails.clone());
-            let stream = BufReader::new(stream);
-            Session { instance, mails, stream, recipients: Vec::new(), is_sendmail: false }.run()
+            Session::new(instance.clone(), mails.clone(), stream).run()
         });
     }
     Ok(())
 }
 
-struct Session {
-    instance: Arc<Instance>,
+/// Where a session puts its mails.
+pub(super) trait Queue {
+    /// Adds a line to the application's log.
+    fn note(&self, text: &str);
+
+    fn enqueue(
+        &self,
+        recipients: &[Address],
+        mail: Vec<u8>,
+    ) -> impl Future<Output = Result<(), Refusal>> + Send;
+}
+
+pub(super) struct Session<Q, S> {
+    queue: Arc<Q>,
     mails: Arc<Semaphore>,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<S>,
     recipients: Vec<Address>,
     /// The client is `sendmail.sh`, whose msmtp abandons a mail if any recipient is refused.
     is_sendmail: bool,
 }
 
-impl Session {
-    async fn run(mut self) -> io::Result<()> {
+impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
+    pub(super) fn new(queue: Arc<Q>, mails: Arc<Semaphore>, stream: S) -> Self {
+        Self { queue, mails, stream: BufReader::new(stream), recipients: Vec::new(), is_sendmail: false }
+    }
+
+    pub(super) async fn run(mut self) -> io::Result<()> {
         self.reply("220 localhost ESMTP").await?;
         loop {
             let line = String::from_utf8_lossy(&self.line(COMMAND_BYTES_MAX).await?).into_owned();
@@ -125,9 +139,7 @@ impl Session {
                 "250 OK"
             }
             Err(_) if self.is_sendmail => {
-                self.instance
-                    .log
-                    .note(&format!("a mail to {address:?} was not sent: the address is invalid"));
+                self.queue.note(&format!("a mail to {address:?} was not sent: the address is invalid"));
                 "250 OK"
             }
             Err(_) => "553 5.1.3 this is not a mail address",
@@ -151,12 +163,18 @@ impl Session {
             }
         }
         let recipients = std::mem::take(&mut self.recipients);
-        let Err(Refusal { code, why }) = self.enqueue(&recipients, mail).await else {
+        let Err(Refusal { code, why }) = self.queue.enqueue(&recipients, mail).await else {
             return Ok("250 2.0.0 queued".into());
         };
         let why = why.replace(['\r', '\n'], " ");
-        self.instance.log.note(&format!("a mail was not sent: {why}"));
+        self.queue.note(&format!("a mail was not sent: {why}"));
         Ok(format!("{code} {why}"))
+    }
+}
+
+impl Queue for Instance {
+    fn note(&self, text: &str) {
+        self.log.note(text);
     }
 
     async fn enqueue(&self, recipients: &[Address], mail: Vec<u8>) -> Result<(), Refusal> {
@@ -167,10 +185,10 @@ impl Session {
                 why: format!("it is larger than {} MiB", MAIL_BYTES_MAX >> 20),
             });
         }
-        if city::read(&self.instance).mail.is_none() {
+        if city::read(self).mail.is_none() {
             return Err(temporary(NO_RELAY.into()));
         }
-        let (spool, key) = (Spool::new(&self.instance.spec.config), self.instance.spec.order.key);
+        let (spool, key) = (Spool::new(&self.spec.config), self.spec.order.key);
         for _ in 0..QUEUE_WITHIN_S {
             if spool.key_file(key.app).exists() {
                 break;
@@ -187,7 +205,7 @@ impl Session {
     }
 }
 
-struct Refusal {
+pub(super) struct Refusal {
     code: &'static str,
     why: String,
 }

@@ -9,6 +9,7 @@ pub(crate) mod city;
 pub(crate) mod dns;
 mod earlier_roots;
 mod front;
+pub(crate) mod fuzz;
 pub(crate) mod group;
 mod guard;
 mod health;

@@ -125,7 +125,7 @@ impl StaticFiles {
 }
 
 /// Decodes a relative path to its normal form, or returns `None` if it contains `..`.
-fn file_name(encoded: &str) -> Option<PathBuf> {
+pub(super) fn file_name(encoded: &str) -> Option<PathBuf> {
     let mut pieces = encoded.split('%');
     let mut bytes = pieces.next()?.as_bytes().to_vec();
     for piece in pieces {
@@ -161,7 +161,7 @@ fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(
 }
 
 /// Parses a single range within the file. For anything else, the entire file is sent.
-fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
+pub(super) fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
     let range = match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", last) => length.saturating_sub(last.parse().ok()?)..length,
         (first, "") => first.parse().ok()?..length,

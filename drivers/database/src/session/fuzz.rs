@@ -1,6 +1,9 @@
-//! Entry point for the fuzz target `database_protocols`.
+//! The proxy's entry point for `tools/fuzz`.
 
-use std::{io::Cursor, sync::Arc};
+use std::{
+    io::{self, Cursor},
+    sync::Arc,
+};
 
 use scp_model::{Epoch, NodeId, ResourceId, endpoint::NodeAddress};
 
@@ -11,15 +14,16 @@ use crate::{
 };
 
 /// Byte that splits the fuzz input into chunks, which the client and the engine send alternately.
-const TURN: u8 = 0xa5;
+pub const TURN: u8 = 0xa5;
 
 fn saying(bytes: &[u8]) -> Wire {
     Wire::new(Box::new(tokio::io::join(Cursor::new(bytes.to_vec()), tokio::io::sink())))
 }
 
 /// The first byte selects the engine, and a login or a session. The rest is what the client and the engine send, in turns.
-pub async fn conversation(bytes: &[u8]) {
-    let Some((mode, bytes)) = bytes.split_first() else { return };
+/// Returns whether the login has read all that the client sent, or the session has relayed every message.
+pub async fn conversation(bytes: &[u8]) -> bool {
+    let Some((mode, bytes)) = bytes.split_first() else { return false };
     let way =
         Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me: NodeId(1), gate_port: 0 };
     let route = Route {
@@ -36,17 +40,21 @@ pub async fn conversation(bytes: &[u8]) {
     let place = NodeAddress { node: NodeId(1), address: [127, 0, 0, 1].into() };
     let mut ends = Ends { client: side(0), engine: side(1), leads: Leads::ToPrimary(place, Epoch(1)) };
     match mode % 4 {
-        0 => drop(postgres::log_in(&mut ends, &route).await),
-        1 => drop(mysql::log_in(&mut ends, &route).await),
+        0 => is_complete(postgres::log_in(&mut ends, &route).await),
+        1 => is_complete(mysql::log_in(&mut ends, &route).await),
         2 => relay(postgres::logged_in(&route), ends, &turns).await,
         _ => relay(mysql::logged_in(&route), ends, &turns).await,
     }
 }
 
+fn is_complete<T>(login: io::Result<T>) -> bool {
+    login.err().is_none_or(|error| error.kind() == io::ErrorKind::UnexpectedEof)
+}
+
 /// Relays `turns`, the chunks that client and engine send alternately, through a session. The engine's last
 /// chunk answers the proxy's queries before a handover.
-async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) {
-    let Some((last, turns)) = turns.split_last() else { return };
+async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) -> bool {
+    let Some((last, turns)) = turns.split_last() else { return false };
     for (number, turn) in turns.iter().enumerate() {
         let (mut wire, mut to) = (saying(turn), Default::default());
         std::future::poll_fn(|context| std::task::Poll::Ready(wire.poll_receive(context))).await;
@@ -55,11 +63,12 @@ async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) {
             _ => session.answer(message, to),
         });
         if passed.is_err() {
-            return;
+            return false;
         }
     }
     ends.engine = saying(last);
     if session.is_idle() {
         drop(session.save(&mut ends).await);
     }
+    true
 }

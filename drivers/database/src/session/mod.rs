@@ -12,8 +12,7 @@
 //! - A session with state that cannot move stays, and ends with its member. All sessions of a failed member end, too.
 //! - Messages of any size pass through buffers of bounded size.
 
-#[cfg(fuzzing)]
-pub mod fuzz;
+pub(crate) mod fuzz;
 mod mysql;
 mod postgres;
 mod wire;

@@ -3,6 +3,7 @@
 mod access_log;
 mod backend;
 mod clients;
+pub mod fuzz;
 mod handover;
 mod health;
 mod http;
@@ -75,22 +76,7 @@ struct Server {
 
 /// Serves until a newer process has taken over and the connections have ended.
 pub(crate) async fn run(settings: Settings) -> io::Result<()> {
-    let table = watch::Sender::<Arc<Table>>::default();
-    let server = Arc::new(Server {
-        listeners: Mutex::default(),
-        sockets: Sockets::start()?,
-        workers: Workers::new(),
-        sessions: Sessions::new(settings.run.clone(), settings.limits.recheck_interval),
-        clients: Clients::new(&settings.limits),
-        recent_http2: RecentConnections::new(settings.limits.idle_http2_connections),
-        log: AccessLog::new(settings.logs.clone()),
-        acceptor: tls::acceptor(table.subscribe())?,
-        connector: tls::connector()?,
-        retired: CancellationToken::new(),
-        connections: TaskTracker::new(),
-        settings,
-        table,
-    });
+    let server = Server::new(settings)?;
     let predecessor = handover::inherit(&server).await;
     let socket = local::bind(&server.settings.run)?;
     if let Some(predecessor) = predecessor {
@@ -110,6 +96,25 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
 }
 
 impl Server {
+    fn new(settings: Settings) -> io::Result<Arc<Self>> {
+        let table = watch::Sender::<Arc<Table>>::default();
+        Ok(Arc::new(Self {
+            listeners: Mutex::default(),
+            sockets: Sockets::start()?,
+            workers: Workers::new(),
+            sessions: Sessions::new(settings.run.clone(), settings.limits.recheck_interval),
+            clients: Clients::new(&settings.limits),
+            recent_http2: RecentConnections::new(settings.limits.idle_http2_connections),
+            log: AccessLog::new(settings.logs.clone()),
+            acceptor: tls::acceptor(table.subscribe())?,
+            connector: tls::connector()?,
+            retired: CancellationToken::new(),
+            connections: TaskTracker::new(),
+            settings,
+            table,
+        }))
+    }
+
     fn table(&self) -> Arc<Table> {
         self.table.borrow().clone()
     }

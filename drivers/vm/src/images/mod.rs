@@ -20,7 +20,6 @@ mod convert;
 mod detect;
 mod fetch;
 mod foreign;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
 mod qcow2;

@@ -343,7 +343,6 @@ impl Subscriber {
 }
 
 /// Passes an arbitrary node message to a dispatcher with sample subscriptions, for fuzzing and tests.
-#[cfg(any(test, fuzzing))]
 pub(super) fn take_any(said: FromNode<Event>) {
     let mut desk = Desk::default();
     let mut answers = Vec::new();

@@ -36,7 +36,6 @@ use serde::{Deserialize, Serialize};
 pub use self::client::{Subscription, WAITING_MAX, WatchClient};
 pub(super) use self::session::{Watching, serve_watches};
 use super::Failure;
-#[cfg(any(test, fuzzing))]
 use super::{FRAME_BYTES_MAX, VERSION};
 use crate::event_visibility::SubjectKind;
 
@@ -136,15 +135,12 @@ pub enum WatchEnd {
     Gone { why: String },
 }
 
-/// Decodes one frame of either side from arbitrary bytes.
-#[cfg(any(test, fuzzing))]
-pub(super) fn read_any(bytes: &[u8]) {
-    let _: Result<Orders, scp_codec::CodecError> = scp_codec::decode(VERSION, bytes, FRAME_BYTES_MAX);
+/// Decodes one frame of either side from arbitrary bytes, and returns whether they are one.
+pub(super) fn read_any(bytes: &[u8]) -> bool {
+    let orders: Result<Orders, scp_codec::CodecError> = scp_codec::decode(VERSION, bytes, FRAME_BYTES_MAX);
     let said: Result<FromNode<Event>, scp_codec::CodecError> =
         scp_codec::decode(VERSION, bytes, FRAME_BYTES_MAX);
-    if let Ok(said) = said {
-        client::take_any(said);
-    }
+    said.map(client::take_any).is_ok() || orders.is_ok()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Routes for the certificates of host names, uploaded or issued by ACME. No response contains a key.
 
-mod formats;
+pub(crate) mod formats;
 
 use scp_cluster::requests::QUICK;
 use scp_model::{

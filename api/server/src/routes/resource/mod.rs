@@ -4,7 +4,7 @@
 mod alert;
 pub(crate) mod app;
 pub(crate) mod backup;
-mod certificate;
+pub(crate) mod certificate;
 mod console_certificate;
 pub(crate) mod database;
 mod egress;

@@ -105,7 +105,7 @@ impl<'a> Hello<'a> {
 }
 
 /// The data needed to log in again.
-#[cfg_attr(fuzzing, derive(Default))]
+#[derive(Default)]
 pub(super) struct Login {
     /// The fixed part of the client's handshake: capabilities, maximum packet size and character set.
     head: [u8; 32],

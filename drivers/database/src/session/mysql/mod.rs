@@ -96,7 +96,6 @@ pub(super) struct Session {
 }
 
 /// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
-#[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session::new(Login::default(), route.alias(1), None, route)
 }

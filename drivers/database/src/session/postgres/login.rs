@@ -36,7 +36,7 @@ const LAST_WORD: [u8; 4] = [0, 0, 0, 12];
 type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The data needed to log in again.
-#[cfg_attr(fuzzing, derive(Default))]
+#[derive(Default)]
 pub(super) struct Login {
     /// All startup parameters except the user.
     parameters: Parameters,

@@ -126,7 +126,6 @@ impl Traffic {
 }
 
 /// Creates a session that is already logged in, because a fuzzer cannot pass the password challenge.
-#[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session {
         login: Login::default(),

@@ -26,7 +26,7 @@ pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate
     converted.await.map_err(|_| "a file is damaged".to_owned())?
 }
 
-fn convert(files: CertificateFiles) -> Result<InspectCertificate, String> {
+pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, String> {
     let CertificateFiles { mut chain, mut key, encoded, password } = files;
     if encoded.len() > FILES_MAX {
         return Err(format!("at most {FILES_MAX} files can be uploaded"));

@@ -223,6 +223,13 @@ async fn what_a_release_stored_is_told_by_todays_program_and_stays() {
     }
 }
 
+/// Whether a difference says only that a runtime has reached its end of life.
+fn is_expiry_of_runtime(difference: &str) -> bool {
+    let is_warning = difference.starts_with("apps ")
+        && difference.ends_with(r#" warnings: ["php8.2 gets no security updates any more"], and was []"#);
+    is_warning || difference == "app-settings runtimes end_of_life: true, and was false"
+}
+
 /// After ten years, the node's certificate has expired, and so have join tokens and stored answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_city_that_was_off_for_ten_years_goes_on() {
@@ -231,19 +238,11 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         let clock = Shifted::to(stored.last_event().plus_ms(10 * 365 * 24 * 3600 * 1000));
         let server = start(&site, &stored, clock).await;
         // Skip the lists that are expected to change. The city raises its format level, which increases what databases reserve on
-        // nodes and in quotas. After ten years, backups are overdue, an encrypted volume in the trash expires,
-        // and the applications' runtimes get no updates.
-        let changing = [
-            "join-tokens",
-            "nodes",
-            "projects",
-            "backup-schedules",
-            "trash",
-            "encryption",
-            "apps",
-            "app-settings",
-        ];
-        assert_none(&stored, &stored.differences(&server.daemon, &changing).await);
+        // nodes and in quotas. After ten years, backups are overdue, and an encrypted volume in the trash expires.
+        let changing = ["join-tokens", "nodes", "projects", "backup-schedules", "trash", "encryption"];
+        let mut differences = stored.differences(&server.daemon, &changing).await;
+        differences.retain(|difference| !is_expiry_of_runtime(difference));
+        assert_none(&stored, &differences);
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
         // The fixture's second server has been down for so long that it does not keep the city from raising

@@ -78,6 +78,8 @@ pub enum Part {
     Debian13,
     /// scpctl upgrade with apt and dpkg under load: reboots, a scpd that does not start, and a power cut
     Upgrade,
+    /// A city of the newest release is upgraded under load: WordPress, cron jobs, a public database, a load balancer, a staff site and mail
+    ReleaseUpgrade,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts

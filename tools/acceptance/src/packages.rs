@@ -67,6 +67,8 @@ pub enum Step {
     Iso,
     /// Deploying the examples that run in VMs.
     Pilots,
+    /// Serving and using a city of the newest release during its upgrade.
+    ReleaseUpgrade,
     /// Searching servers for a project's data.
     Sovereignty,
     /// Running a town hall's own services.
@@ -147,6 +149,10 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
     (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),
     (Step::Pilots, "openssh-client", "installs the examples in their VMs"),
+    (Step::ReleaseUpgrade, "jq", "reads scpctl's JSON in the demo's steps"),
+    (Step::ReleaseUpgrade, "openssl", "makes the certificates of the relay and the directory"),
+    (Step::ReleaseUpgrade, "postfix", "the mail relay"),
+    (Step::ReleaseUpgrade, "slapd", "the directory of the staff"),
     (Step::Runtimes, "bind9", "a DNS server for tests of ACME"),
     (Step::Runtimes, "bind9-dnsutils", "writes and reads the records of DNS-01 challenges"),
     (Step::Runtimes, "composer", "installs PHP's dependencies"),

@@ -32,6 +32,7 @@ mod migrate;
 mod network;
 mod operations;
 pub mod pilots;
+mod release_upgrade;
 mod restart;
 pub mod seeded;
 mod shutdown;
@@ -100,6 +101,7 @@ fn scenario(part: Part) -> Play {
         Part::Theft => Play::Separate(theft::play),
         Part::Debian13 => Play::Separate(debian13::play),
         Part::Upgrade => Play::Separate(upgrade::play),
+        Part::ReleaseUpgrade => Play::Separate(release_upgrade::play),
         Part::Hardship => Play::Separate(hardship::play),
         Part::Operations => Play::Separate(operations::play),
         Part::Townhall => Play::Separate(townhall::play),
@@ -115,8 +117,8 @@ fn servers(part: Part) -> Options {
         // These parts have a partner city.
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
-        // One more server is the gateway.
-        Part::Townhall => SERVERS.len() + 1,
+        // One more server has the town's own services.
+        Part::Townhall | Part::ReleaseUpgrade => SERVERS.len() + 1,
         // Three servers that are destroyed, three replacements, and the backup target.
         Part::Disaster => 7,
         _ => SERVERS.len(),

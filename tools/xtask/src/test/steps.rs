@@ -99,6 +99,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("disaster-partner", || demo::disaster::check("partner").map(|()| ONE_PASSED)),
     ("townhall", || demo_part(Part::Townhall)),
     ("package-upgrade", || demo_part(Part::Upgrade)),
+    ("release-upgrade", || demo_part(Part::ReleaseUpgrade)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

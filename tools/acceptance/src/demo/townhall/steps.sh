@@ -13,13 +13,7 @@ before_power_cut() { scenes configure deploy wildcard citizens webhook add_targe
 after_power_cut() { scenes deliver_mail await_portal queue_mail; }
 after_loss() { scenes remove_server deliver_mail count_connections; }
 
-scenes() { local scene && for scene; do echo "--- $scene, after $SECONDS s" >&2 && $scene; done; }
-figure() { echo "$1 $2" | tee -a figures >&2; }
-daemon() { setsid --fork "${@:2}" >>"../n4/$1.log" 2>&1; }
-# on SERVER COMMAND…
-on() { SCP_CONFIG=$PWD/../$1/scpctl.toml nsenter --target "$(cut -d' ' -f1 "../$1/anchor")" --net --mount --uts -- env -C "$PWD" "${@:2}"; }
 scpctl() { on n1 scpctl "$@"; }
-count() { grep -c "$@" || [ $? = 1 ]; }
 # visit APP PATH OPTION…: through nginx, or else at the router $AT.
 visit() { curl -sS --max-time 30 --cacert trusted.pem --connect-to "::${AT:-$FRONT}:" "https://$1.$DOMAIN$2" "${@:3}"; }
 tunnelled() { proxied "TCP_TUNNEL/200 .* CONNECT $INTERNET:$1"; }
@@ -129,9 +123,6 @@ send_letters() {
         printf "%s $letter\n" ana rui >>letters
     done
 }
-received() { find $POSTFIX/mail -path '*/new/*' -type f -exec grep -H '^Subject: ' {} + | sed -E 's|.*/(\w+)/new/.*Subject:|\1|' | sort; }
-missing() { sort letters | comm -23 - <(received); }
-has_all_letters() { [ -z "$(missing)" ]; }
 has_queued() { json mail queue | jq -e ".unreachable == [] and .total == $1"; }
 has_replicas() {
     local server

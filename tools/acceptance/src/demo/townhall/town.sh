@@ -1,4 +1,5 @@
 # The town's services and the Internet, all on n4. Its firewall lets the servers reach only $TOWN.
+# `demo release-upgrade` uses the mail relay too.
 
 TOWN=10.77.0.14
 ROUTERS=(10.77.0.11 10.77.0.12 10.77.0.13)
@@ -14,6 +15,13 @@ TARGET=sftp
 . "$HERE/../disaster/targets.sh"
 NAS=$INTERNET
 soon() { eventually "$@"; }
+
+scenes() { local scene && for scene; do echo "--- $scene, after $SECONDS s" >&2 && $scene; done; }
+figure() { echo "$1 $2" | tee -a figures >&2; }
+daemon() { setsid --fork "${@:2}" >>"../n4/$1.log" 2>&1; }
+# on SERVER COMMAND…
+on() { SCP_CONFIG=$PWD/../$1/scpctl.toml nsenter --target "$(cut -d' ' -f1 "../$1/anchor")" --net --mount --uts -- env -C "$PWD" "${@:2}"; }
+count() { grep -c "$@" || [ $? = 1 ]; }
 
 build_town() {
     # A killed Squid leaves its shared memory behind.
@@ -142,3 +150,8 @@ END
 }
 start_relay() { listens $TOWN:25 || postfix -c $POSTFIX/etc start >>postfix.log 2>&1; }
 stop_relay() { postfix -c $POSTFIX/etc stop >>postfix.log 2>&1 && eventually eval "! listens $TOWN:25"; }
+
+# The file `letters` has a line `RECIPIENT SUBJECT` for each mail that must arrive.
+received() { find $POSTFIX/mail -path '*/new/*' -type f -exec grep -H '^Subject: ' {} + | sed -E 's|.*/(\w+)/new/.*Subject:|\1|' | sort; }
+missing() { sort letters | comm -23 - <(received); }
+has_all_letters() { [ -z "$(missing)" ]; }

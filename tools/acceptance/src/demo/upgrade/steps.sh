@@ -2,27 +2,16 @@
 
 PATIENCE_S=120
 . "$(dirname "$0")/../prelude.sh"
+. "$(dirname "$0")/packages.sh"
 
-# deb NAME VERSION [FIELD]: packs the directory NAME without compression.
-deb() {
-    mkdir -p "$1/DEBIAN"
-    printf '%s\n' "Package: $1" "Version: $2" 'Architecture: amd64' 'Maintainer: Demo <root@localhost>' 'Description: demo' "${@:3}" \
-        >"$1/DEBIAN/control"
-    dpkg-deb -Znone --build "$1" "$1_$2.deb" >/dev/null
-}
 script() { printf '#!/bin/sh\n%s\n' "$2" | install -D /dev/stdin "$1"; }
 
 # pack DIRECTORY: makes three versions of the programs in that directory, and a repository with the second.
 pack() {
     local share=$PWD it
     mkdir packages && cd packages
-    for it in scpd scpctl; do install -D --strip "$1/$it" "$it/usr/bin/$it"; done
-    grep ^debian/ "$REPOSITORY/debian/scpd.install" | while read -r from to; do install -Dt "scpd/$to" "$REPOSITORY/$from"; done
-    install -Dt scpd/lib/systemd/system "$REPOSITORY/node/scpd.service"
-    mkdir -p "scpd/$(cat "$REPOSITORY/debian/scpd.dirs")" town-microcode/{etc,DEBIAN}
-    for it in preinst postinst postrm; do install -D "$REPOSITORY/debian/scpd.$it" "scpd/DEBIAN/$it"; done
-    sed -i 's/#DEBHELPER#/systemctl restart scpd/' scpd/DEBIAN/postinst
-    echo /etc/apt/apt.conf.d/50scpd >scpd/DEBIAN/conffiles
+    lay_out "$1" "$REPOSITORY"
+    mkdir -p town-microcode/{etc,DEBIAN}
     echo /etc/town.conf >town-microcode/DEBIAN/conffiles
     for it in 1 2; do
         echo $it >town-microcode/etc/town.conf
@@ -45,10 +34,7 @@ pack() {
 
 # set_up FLAGS DIRECTORY: installs version 1. The logs go to that directory.
 set_up() {
-    echo "SHARE=$PWD LOGS=$2" >/etc/scp-test-server
-    echo "SCPD_FLAGS='$1'" >/etc/default/scpd
-    install "$(dirname "$0")/systemctl" /usr/bin/systemctl
-    mkdir -p /etc/systemd/system/multi-user.target.wants
+    install_systemctl "$@"
     echo "deb [signed-by=$PWD/packages/repository/key.gpg] copy:$PWD/packages/repository ./" >/etc/apt/sources.list
     dpkg --install packages/{scpctl,scpd,town-microcode}_1.deb
     echo edited >/etc/town.conf

@@ -1,0 +1,83 @@
+//! The release upgrade demo: `scpctl upgrade` brings a busy city of the newest release to the current code.
+//!
+//! ```text
+//! the release's packages ─ services ─ load ─ scpctl upgrade ─ what was open, closed and set ─ logins are checked ─ the load's results
+//! ```
+//! The servers have their own operating systems, as in [the upgrade demo](super::upgrade). The clients, the mail relay and the
+//! directory run on n4. This file only switches the servers on; `steps.sh` has the scenes.
+//!
+//! # Caveats
+//! - No server reboots, because only the platform's packages change.
+//! - A drain ends the connections to a database's public address, and those through a load balancer to a VM that migrates. If a short
+//!   request is in progress at that instant, it fails, and so does the demo.
+
+use std::{fs, process::Stdio};
+
+use anyhow::Result;
+use scp_servers::{City, output_of};
+
+use super::{
+    SERVERS,
+    app::{third_party, wordpress},
+    figures::{Figures, Goal, Goals, ZERO},
+};
+use crate::{
+    args::Demo,
+    cargo,
+    debian::system,
+    packages::{self, Step},
+    released,
+};
+
+const STEPS: &str = "tools/acceptance/src/demo/release_upgrade/steps.sh";
+const GOALS: Goals = &[
+    // Of all clients, none of which repeats a request.
+    ("failed_requests", ZERO),
+    // One client keeps its connection to the public database. That ends whenever the address moves: at each drain, and after the last.
+    ("closed_database_sessions", Goal::AtMost(4.0)),
+    // Posts and rows that were acknowledged, and are missing at the end.
+    ("lost_writes", ZERO),
+    // Runs of cron jobs that failed, and minutes without a run.
+    ("failed_jobs", ZERO),
+    ("lost_mails", ZERO),
+    // Expectations about what is open, closed and unchanged afterwards.
+    ("failed_checks", ZERO),
+];
+
+const TOWN_HALL: &str = "n4";
+/// Timeout of all scenes, allowing for debug builds on a busy machine.
+const TIMEOUT_S: &str = "3600";
+
+pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {
+    packages::install(&[Step::Debian, Step::ReleaseUpgrade])?;
+    let played = switch_on(city).and_then(|()| scenes(city));
+
+    let mut figures = Figures::new(GOALS);
+    figures.read(&city.share().join("figures"));
+    figures.report(played, options)
+}
+
+fn switch_on(city: &mut City) -> Result<()> {
+    let debian = system::directory("bookworm")?;
+    for name in SERVERS {
+        city.server(name)?.set_system(&debian)?;
+    }
+    city.on_all(|server| server.start())?;
+
+    for name in SERVERS {
+        let server = city.server(name)?;
+        // The scripts change packages only where this file exists, which is in the server's overlay file system.
+        fs::write(server.path("/etc/scp-test-server")?, "")?;
+        city.write(&format!("{name}.flags"), server.scpd_flags().join(" "))?;
+    }
+    Ok(())
+}
+
+fn scenes(city: &City) -> Result<()> {
+    let release = released::binaries(released::NEWEST)?;
+    third_party::fetch(city, wordpress::NAME)?;
+
+    let mut command = city.command(TOWN_HALL, &["timeout", TIMEOUT_S, "bash"])?;
+    command.arg(cargo::root().join(STEPS)).args(["play", released::NEWEST]).arg(release.scpd);
+    output_of(STEPS, command.stderr(Stdio::inherit())).map(drop)
+}

@@ -237,7 +237,7 @@ fn check_restrictions(all: &[Restriction], prepared: &Prepared, before: Option<&
     let is_lost = |restriction: &&Restriction| match restriction.scope {
         Scope::Path { .. } => false,
         Scope::Site => !prepared.is_staff_only(before),
-        Scope::Unknown => true,
+        Scope::Unknown | Scope::Missing(_) => true,
     };
     all.iter().find(is_lost).map_or(Ok(()), |lost| Err(Error::settings(lost.finding().to_string())))
 }

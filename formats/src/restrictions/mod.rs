@@ -5,6 +5,7 @@
 
 mod apache;
 mod iis;
+mod includes;
 mod nginx;
 
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
@@ -42,6 +43,8 @@ pub(crate) enum Scope {
     },
     Site,
     Unknown,
+    /// The rules are in an included file that the package lacks.
+    Missing(String),
 }
 
 /// Whom a rule admits.
@@ -77,6 +80,10 @@ impl Scope {
             Self::Unknown => (
                 "the paths that this rule restricts cannot be determined".to_owned(),
                 "Name them in a simpler rule, or remove it",
+            ),
+            Self::Missing(file) => (
+                format!("the included file {file} is not in the package, and may restrict access"),
+                "Add it to the package, or remove the line",
             ),
         }
     }
@@ -155,13 +162,14 @@ fn with_exceptions(closed: ClosedPath, exceptions: impl IntoIterator<Item = Stri
 }
 
 /// Finds the restrictions in a package's files. `read` returns a file's text, which is empty if it is missing.
-pub(crate) fn find<'a>(
-    files: impl IntoIterator<Item = &'a String>,
+pub(crate) fn find(
+    files: &BTreeSet<String>,
     read: &dyn Fn(&str) -> String,
     document_root: &str,
 ) -> Vec<Restriction> {
     let mut found = Vec::new();
-    for file in files.into_iter().filter(|file| !is_in_library(file)) {
+    let mut of_nginx = Vec::new();
+    for file in files.iter().filter(|file| !is_in_library(file)) {
         let lower = file.to_ascii_lowercase();
         let own = path::file_name(&lower);
         let is_sample = is_foreign(file) || SAMPLE_WORDS.iter().any(|word| own.contains(word));
@@ -170,7 +178,8 @@ pub(crate) fn find<'a>(
             () if own == "web.config" => iis::read(file, read, document_root),
             () if is_sample => continue,
             () if lower.contains("nginx") && is_conf || path::extension(own) == "nginx" => {
-                nginx::read(&read(file))
+                of_nginx.push(file.as_str());
+                continue;
             }
             () if APACHE_FILES.contains(&own) || lower.starts_with(".bp-config/httpd/") && is_conf => {
                 apache::read(&read(file))
@@ -180,6 +189,7 @@ pub(crate) fn find<'a>(
         };
         found.extend(rules.into_iter().map(|(line, scope)| Restriction { file: file.clone(), line, scope }));
     }
+    found.extend(nginx::read(&of_nginx, files, read));
     found
 }
 
@@ -206,7 +216,7 @@ pub fn unused_paths(package: &Path, document_root: &str) -> Vec<ClosedPath> {
     };
     let unused = |restriction: Restriction| match restriction.scope {
         Scope::Path { unused, .. } => unused,
-        Scope::Site | Scope::Unknown => None,
+        Scope::Site | Scope::Unknown | Scope::Missing(_) => None,
     };
     find(&files, &read, document_root).into_iter().filter_map(unused).take(CLOSED_PATHS_MAX).collect()
 }

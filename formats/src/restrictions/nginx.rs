@@ -1,14 +1,18 @@
 //! The locations of an nginx configuration that deny requests, or admit only some.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use regex::{Regex, escape};
 use scp_model::app::serving::ClosedPath;
 
-use super::{Admits, CLOSED_PATHS_MAX, Scope, from_pcre, matching, with_exceptions};
+use super::{Admits, CLOSED_PATHS_MAX, Restriction, Scope, from_pcre, includes, matching, with_exceptions};
 use crate::detect::index::pattern;
 
+/// Maximum depth of blocks and of included files.
 const DEPTH_MAX: usize = 16;
+/// Maximum number of `include` directives and included files in one configuration, and the total size of those files.
+const INCLUDES_MAX: usize = 1000;
+const INCLUDED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of locations. Each is compared with all others.
 const LOCATIONS_MAX: usize = 3 * CLOSED_PATHS_MAX;
 const LOGINS: &str = "auth_basic auth_request auth_ldap auth_pam auth_jwt auth_gss auth_digest secure_link \
@@ -26,26 +30,30 @@ static FILTER: LazyLock<Regex> = LazyLock::new(|| {
         r"^!?-[fde] |^\$(request_method|http_user_agent|\w*referer|\w*host|query_string|args|scheme|\w*(bad|bot|block)\w*)\b",
     )
 });
-/// The name of an included file that probably holds an access rule.
-static ACCESS_FILE: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r"(?i)auth|allow|deny|acl|restrict|internal|intranet|whitelist|private|protect")
-});
+
+/// Where a directive stands.
+#[derive(Clone, Copy)]
+struct Place {
+    /// An index into [`Configuration::sources`].
+    source: usize,
+    line: usize,
+}
 
 struct Directive {
     name: String,
     arguments: Vec<String>,
-    line: usize,
+    place: Place,
     block: Vec<Directive>,
 }
 
 /// Returns `None` if the blocks are nested too deeply.
-fn parse(text: &str) -> Option<Vec<Directive>> {
+fn parse(text: &str, source: usize) -> Option<Vec<Directive>> {
     let text = ERB_CODE.replace_all(text, "");
     let breaks: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
     let new = |name: &str, line| Directive {
         name: name.to_owned(),
         arguments: Vec::new(),
-        line,
+        place: Place { source, line },
         block: Vec::new(),
     };
     let mut open = vec![new("", 0)];
@@ -100,10 +108,11 @@ impl Directive {
 }
 
 /// The first directive of a block that restricts all of the block's requests.
-fn restriction(block: &[Directive]) -> Option<(usize, Admits)> {
+fn restriction(block: &[Directive]) -> Option<(Place, Admits)> {
     let is_open = |directive: &&Directive| !directive.is("allow", "all");
     let denies_all = block.iter().take_while(is_open).find(|directive| directive.is("deny", "all"));
-    let has_guests = |directive: &Directive| directive.name == "allow" || directive.is("satisfy", "any");
+    // An `include` that remains names a missing file, which may admit somebody.
+    let has_guests = |directive: &Directive| ["allow", "include"].contains(&&*directive.name) || directive.is("satisfy", "any");
     let admits = if block.iter().any(has_guests) { Admits::Some } else { Admits::Nobody };
 
     let admits_some = |directive: &&Directive| {
@@ -113,8 +122,8 @@ fn restriction(block: &[Directive]) -> Option<(usize, Admits)> {
         let has_condition = directive.denying_condition().is_some() && directive.denied_urls().is_none();
         is_login && !["off", "optional"].contains(&directive.first()) || limits_methods || has_condition
     };
-    let login = block.iter().find(admits_some).map(|directive| (directive.line, Admits::Some));
-    denies_all.map(|directive| (directive.line, admits)).or(login)
+    let login = block.iter().find(admits_some).map(|directive| (directive.place, Admits::Some));
+    denies_all.map(|directive| (directive.place, admits)).or(login)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -180,27 +189,103 @@ impl Location {
     }
 }
 
-fn location_restriction(block: &[Directive]) -> Option<(usize, Admits)> {
+fn location_restriction(block: &[Directive]) -> Option<(Place, Admits)> {
     let hides = block.iter().find(|directive| directive.is_denial() || directive.name == "internal");
-    let includes =
-        |directive: &&Directive| directive.name == "include" && ACCESS_FILE.is_match(directive.first());
-    let included = block.iter().find(includes).map(|directive| (directive.line, Admits::Some));
-    hides.map(|directive| (directive.line, Admits::Nobody)).or_else(|| restriction(block)).or(included)
+    hides.map(|directive| (directive.place, Admits::Nobody)).or_else(|| restriction(block))
 }
 
 fn opens(block: &[Directive]) -> bool {
     block.iter().any(|directive| directive.is("allow", "all") || directive.is("auth_basic", "off"))
 }
 
-pub(super) fn read(text: &str) -> Vec<(Option<usize>, Scope)> {
-    let mut reader = Reader { found: Vec::new(), has_several_servers: false };
-    match parse(text).filter(|top| count(top, "location") <= LOCATIONS_MAX) {
-        Some(top) => {
-            reader.has_several_servers = count(&top, "server") > 1;
-            reader.server(&top);
-            reader.found
+/// Reads the configurations `mains`, with the files that they include. A file that another includes has no meaning alone.
+pub(super) fn read(mains: &[&str], files: &BTreeSet<String>, read: &dyn Fn(&str) -> String) -> Vec<Restriction> {
+    let load = |main: &&str| {
+        let mut configuration = Configuration { files, read, sources: Vec::new(), missing: Vec::new(), includes: 0, bytes: 0 };
+        let restrictions = configuration.restrictions(main);
+        (configuration.sources, restrictions)
+    };
+    let loaded: Vec<(Vec<String>, Vec<Restriction>)> = mains.iter().map(load).collect();
+
+    let mut found = Vec::new();
+    for (sources, restrictions) in &loaded {
+        let is_part = loaded.iter().any(|(other, _)| other.contains(&sources[0]) && !sources.contains(&other[0]));
+        for restriction in restrictions {
+            if !is_part && !found.contains(restriction) {
+                found.push(restriction.clone());
+            }
         }
-        None => vec![(None, Scope::Unknown)],
+    }
+    found
+}
+
+/// One configuration while its files are read.
+struct Configuration<'a> {
+    files: &'a BTreeSet<String>,
+    read: &'a dyn Fn(&str) -> String,
+    /// The files that were read, beginning with the main one.
+    sources: Vec<String>,
+    /// The `include` directives whose files the package lacks.
+    missing: Vec<(Place, Scope)>,
+    includes: usize,
+    bytes: usize,
+}
+
+impl Configuration<'_> {
+    fn restrictions(&mut self, main: &str) -> Vec<Restriction> {
+        let Some(top) = self.load(main, &[], 0).filter(|top| count(top, "location") <= LOCATIONS_MAX) else {
+            return vec![Restriction { file: main.to_owned(), line: None, scope: Scope::Unknown }];
+        };
+        let mut reader = Reader { found: std::mem::take(&mut self.missing), has_several_servers: count(&top, "server") > 1 };
+        reader.server(&top);
+
+        let located = |(place, scope): (Place, Scope)| Restriction {
+            file: self.sources[place.source].clone(),
+            line: Some(place.line),
+            scope,
+        };
+        reader.found.into_iter().map(located).collect()
+    }
+
+    /// Parses a file with all that it includes. `outer` has the files that include it. Returns `None` beyond a limit.
+    fn load(&mut self, file: &str, outer: &[&str], depth: usize) -> Option<Vec<Directive>> {
+        let text = (self.read)(file);
+        self.sources.push(file.to_owned());
+        self.includes += 1;
+        self.bytes += text.len();
+        if self.bytes > INCLUDED_BYTES_MAX {
+            return None;
+        }
+
+        let block = parse(&text, self.sources.len() - 1)?;
+        self.expand(block, &[outer, &[file]].concat(), depth)
+    }
+
+    /// Replaces each `include` with the directives of its files. One whose file is missing remains.
+    fn expand(&mut self, block: Vec<Directive>, open_files: &[&str], depth: usize) -> Option<Vec<Directive>> {
+        let mut expanded = Vec::new();
+        for directive in block {
+            if depth > DEPTH_MAX || self.includes > INCLUDES_MAX {
+                return None;
+            }
+            if directive.name != "include" {
+                let block = self.expand(directive.block, open_files, depth + 1)?;
+                expanded.push(Directive { block, ..directive });
+                continue;
+            }
+
+            self.includes += 1;
+            let mut found = includes::resolve(self.files, open_files[0], directive.first());
+            found.retain(|file| !open_files.contains(file));
+            if found.is_empty() && !includes::is_stock(directive.first()) {
+                self.missing.push((directive.place, Scope::Missing(directive.first().to_owned())));
+                expanded.push(directive);
+            }
+            for file in found {
+                expanded.extend(self.load(file, open_files, depth + 1)?);
+            }
+        }
+        Some(expanded)
     }
 }
 
@@ -211,14 +296,14 @@ fn count(block: &[Directive], name: &str) -> usize {
 }
 
 struct Reader {
-    found: Vec<(Option<usize>, Scope)>,
+    found: Vec<(Place, Scope)>,
     has_several_servers: bool,
 }
 
 impl Reader {
     /// Reads a block outside all locations.
     fn server(&mut self, block: &[Directive]) {
-        self.found.extend(restriction(block).map(|(line, _)| (Some(line), Scope::Site)));
+        self.found.extend(restriction(block).map(|(place, _)| (place, Scope::Site)));
         self.locations(block, &[]);
         for inner in block.iter().filter(|directive| ["http", "server"].contains(&&*directive.name)) {
             self.server(&inner.block);
@@ -231,7 +316,7 @@ impl Reader {
         for directive in block {
             let shown = directive.arguments.join(" ");
             let scope = directive.denied_urls().map(|paths| Scope::of(&shown, within(paths), Admits::Some));
-            self.found.extend(scope.map(|scope| (Some(directive.line), scope)));
+            self.found.extend(scope.map(|scope| (directive.place, scope)));
         }
 
         let siblings: Vec<(Location, &Directive)> =
@@ -244,8 +329,8 @@ impl Reader {
             let is_spare = self.has_several_servers
                 && location.path == "/"
                 && directive.block.iter().any(Directive::is_denial);
-            if let Some((line, admits)) = location_restriction(&directive.block).filter(|_| !is_spare) {
-                self.found.push((Some(line), scope(&siblings, place, paths, admits)));
+            if let Some((rule, admits)) = location_restriction(&directive.block).filter(|_| !is_spare) {
+                self.found.push((rule, scope(&siblings, place, paths, admits)));
             }
         }
     }

@@ -144,6 +144,23 @@ fn what_the_former_server_restricted_is_closed_or_refused() {
             r"put p/nginx.conf 'http { server {\n auth_basic staff; } }'",
             "error: nginx.conf:2: & --staff-group",
         ),
+        (
+            r"put p/nginx.conf 'include mime.types; include /etc/nginx/conf.d/*.conf; server { include parts/*; location /admin { include /etc/nginx/office.conf; } }';
+              put p/parts/a.inc 'location /private/ { deny all; }'; put p/docker/nginx/office.conf 'allow 10.0.0.0/8; deny all;'",
+            "push: /private/a.csv /private/a.php /private/a.css /admin /admin/a; running: /private/a.csv /private/a.php /private/a.css;",
+        ),
+        (
+            r"put p/nginx.conf 'include a.inc;'; put p/a.inc '\nauth_basic staff;'",
+            "error: a.inc:2: & --staff-group",
+        ),
+        (
+            r"put p/nginx.conf 'location /admin { include office.conf; deny all; }'",
+            "error: nginx.conf:1: & office.conf is not in the package",
+        ),
+        (
+            r"put p/nginx/a.conf 'include b.conf; location /admin { deny all; }'; put p/nginx/b.conf 'include a.conf;'",
+            "error & is not in the package",
+        ),
         ("put p/nginx.conf 'location ~ (?<=a)b { deny all; }'", "error & cannot be determined"),
         (
             r#"put p/private/Web.config '<configuration><system.web><authorization><deny users="*"/></authorization></system.web></configuration>'"#,

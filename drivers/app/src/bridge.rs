@@ -12,7 +12,7 @@ use std::{fs, io, net::Ipv4Addr, ops::Range};
 use scp_host::{
     file::names,
     namespace::{NAMES, Namespace},
-    process, program,
+    process,
 };
 use scp_model::{
     Name,
@@ -22,7 +22,6 @@ use scp_model::{
         service::WEB,
     },
 };
-use tokio::process::Command;
 
 use crate::{
     layout::{Spec, key_of},
@@ -135,11 +134,7 @@ async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
             r#"outbound {{ type nat hook postrouting priority 100; oifname "{CARD}" ip saddr {range} masquerade; }}"#
         ),
     ];
-    let (table, chains) = ("table ip services", chains.join("; chain "));
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", network::path(order.key).display())).arg("nft");
-    command.arg(format!("add {table}; delete {table}; {table} {{ chain {chains}; }}"));
-    program::run(&mut command).await.map(drop)
+    network::replace_table(order.key, "ip services", &chains).await
 }
 
 /// Returns a fixed MAC address, so that ARP caches stay valid when a link is recreated.

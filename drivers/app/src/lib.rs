@@ -51,6 +51,7 @@ pub mod fuzz;
 mod job;
 mod layout;
 mod logs;
+mod neighbours;
 mod network;
 mod roots;
 mod runtime;

@@ -37,6 +37,15 @@ pub(crate) async fn ip(arguments: &str) -> io::Result<String> {
     program::run(Command::new("ip").args(arguments.split(' '))).await
 }
 
+/// Replaces a table of nftables in the instance's namespace, such as `ip services`.
+pub(crate) async fn replace_table(key: InstanceKey, table: &str, chains: &[String]) -> io::Result<()> {
+    let chains = chains.join("; chain ");
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", path(key).display())).arg("nft");
+    command.arg(format!("add table {table}; delete table {table}; table {table} {{ chain {chains}; }}"));
+    program::run(&mut command).await.map(drop)
+}
+
 /// Sets up the instance's network. An existing namespace is kept, because the router may have it open. The
 /// NIC is always recreated, so that its outer end is where the caller expects it.
 pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {

@@ -21,6 +21,7 @@ use scp_sandbox::Process;
 
 pub(crate) use self::apache::{FILE_HEADER, mount_below_prefix};
 use crate::{
+    neighbours::{OTHER_SERVICES, serves_http},
     filesystem::{Filesystem, PLATFORM_DIR},
     job::image::ImageConfig,
     layout::Spec,
@@ -194,10 +195,6 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
         }
         Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci => {}
     }
-    if matches!(order.program.runtime, Runtime::Python | Runtime::Oci) && !order.program.is_composed() {
-        // The peer is the visitor, from whom gunicorn and uvicorn would not accept `X-Forwarded-Proto`.
-        defaults.push(("FORWARDED_ALLOW_IPS", "*"));
-    }
     let of_account = site.files.account.iter().flat_map(|account| &account.variables);
     defaults.extend(of_account.map(|(name, value)| (*name, value.as_str())));
     let of_image = site.files.image.iter().flat_map(|image| image.env.iter().flatten());
@@ -275,6 +272,10 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
         launch.front =
             Some(Front { prefix: site.prefix.clone(), strips_prefix, static_dirs: site.static_dirs.clone() });
     }
+    if matches!(program.runtime, Runtime::Python | Runtime::Oci) && serves_http(program, launch.port) {
+        // The peer is the visitor, from whom gunicorn and uvicorn would not accept `X-Forwarded-Proto`.
+        launch.process.environment.entry("FORWARDED_ALLOW_IPS".into()).or_insert("*".into());
+    }
     if program.runtime == Runtime::Python {
         let environment = &mut launch.process.environment;
         environment.entry("UVICORN_PORT".into()).or_insert(launch.port.to_string());
@@ -314,8 +315,6 @@ fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {
 /// Returns an image's only TCP port, or its HTTP port. `PORT` is set to the same value, so it does not matter
 /// whether the image reads that variable.
 fn exposed_port(image: &ImageConfig, program: &Program) -> Option<u16> {
-    /// Well-known ports that do not serve plain HTTP: FTP, SSH, mail, TLS, databases and caches.
-    const OTHER_SERVICES: [u16; 11] = [21, 22, 25, 443, 587, 2222, 3306, 5432, 6379, 8443, 11211];
     let may_be_http = |port: &u16| program.honours_image && !OTHER_SERVICES.contains(port);
     match &image.tcp_ports()[..] {
         [port] => Some(*port),

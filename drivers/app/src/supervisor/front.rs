@@ -4,7 +4,7 @@
 //! [visitor's address](crate::visitors), and syncs a persistent application's files before it passes a response on.
 //!
 //! It also listens at `PORT` if the process does not handle static directories, the prefix or TLS itself, or listens at
-//! another port.
+//! another port. Connections from the project's network [always pass it](crate::neighbours).
 
 use std::{
     io,
@@ -46,6 +46,7 @@ use super::{
     tls::Identity,
 };
 use crate::{
+    neighbours::{self, NEIGHBOUR_PORT},
     runtime::{Front, HEADER_BYTES_MAX, HEADERS_MAX, Launch, WebServer},
     visitors,
 };
@@ -150,13 +151,24 @@ pub(super) async fn listen(
         syncer,
     });
     if launch.front.is_some() {
-        let listener = network.listen_in_front((Ipv6Addr::UNSPECIFIED, PORT).into());
-        server.accept(listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, PORT).into()))?);
+        server.accept_from_anywhere(PORT)?;
+    }
+    // A service has a namespace of its own, which no neighbour reaches.
+    if order.card.is_some() && network.address.is_loopback() && neighbours::serves_http(&order.program, launch.port) {
+        server.accept_from_anywhere(NEIGHBOUR_PORT)?;
+        neighbours::divert(order.key, launch.port).await?;
     }
     Ok(Some(server.accept(network.listen_in_front((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
 }
 
 impl Server {
+    fn accept_from_anywhere(self: &Arc<Self>, port: u16) -> io::Result<()> {
+        let network = &self.instance.network;
+        let listener = network.listen_in_front((Ipv6Addr::UNSPECIFIED, port).into());
+        self.accept(listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, port).into()))?);
+        Ok(())
+    }
+
     fn accept(self: &Arc<Self>, listener: TcpListener) -> Listening {
         let (server, is_closing) = (self.clone(), watch::Sender::new(false));
         let closing = is_closing.clone();

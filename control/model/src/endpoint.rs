@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Epoch, Name, NodeId, ResourceId, app::logins::LoginPolicy, database::Engine, network::node::NetNumber,
+    secret::{HasSecrets, is_sealed},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,22 @@ pub struct Endpoints {
     /// The policies of the applications on this node, by database and by the user of the binding.
     #[serde(default)]
     pub logins: BTreeMap<ResourceId, BTreeMap<Name, LoginPolicy>>,
+}
+
+impl Endpoints {
+    /// Uses the former logins where the new ones are sealed. An `scpd` that restarts without a quorum has no key to open them.
+    pub fn keep_opened_logins(&mut self, former: &Self) {
+        for (database, policies) in &mut self.logins {
+            for (user, policy) in policies {
+                if policy.secrets().into_iter().any(is_sealed)
+                    && let Some(opened) = former.logins.get(database).and_then(|all| all.get(user))
+                {
+                    policy.accepted.logins.clone_from(&opened.accepted.logins);
+                    policy.unknown.clone_from(&opened.unknown);
+                }
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

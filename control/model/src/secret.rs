@@ -7,6 +7,8 @@
 //! A sealed value takes the place of the plain one, so no stored type changes. It opens only for its owner: a project, a user, or
 //! the city.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -129,6 +131,19 @@ impl<T: HasSecrets> HasSecrets for Option<T> {
     }
 }
 
+impl<T: HasSecrets + Ord> HasSecrets for BTreeSet<T> {
+    fn secrets(&self) -> Vec<&[u8]> {
+        self.iter().flat_map(T::secrets).collect()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        for mut member in std::mem::take(self) {
+            member.replace_secrets(replace);
+            self.insert(member);
+        }
+    }
+}
+
 impl HasSecrets for TotpSecret {
     fn secrets(&self) -> Vec<&[u8]> {
         self.0.secrets()
@@ -152,29 +167,33 @@ impl HasSecrets for VmSpec {
 impl HasSecrets for Template {
     fn secrets(&self) -> Vec<&[u8]> {
         let passwords = self.databases.values().map(|binding| &binding.password);
-        self.env.values().chain(passwords).map(String::as_bytes).collect()
+        let logins = self.databases.values().flat_map(|binding| binding.logins.secrets());
+        self.env.values().chain(passwords).map(String::as_bytes).chain(logins).collect()
     }
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
         let passwords = self.databases.values_mut().map(|binding| &mut binding.password);
         self.env.values_mut().chain(passwords).for_each(|it| it.replace_secrets(replace));
+        self.databases.values_mut().for_each(|binding| binding.logins.replace_secrets(replace));
     }
 }
 
 impl HasSecrets for AppStatus {
     fn secrets(&self) -> Vec<&[u8]> {
-        self.releases.values().flat_map(|release| release.template.secrets()).collect()
+        let of_releases = self.releases.values().flat_map(|release| release.template.secrets());
+        of_releases.chain(self.logins.secrets()).collect()
     }
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
         self.releases.values_mut().for_each(|release| release.template.replace_secrets(replace));
+        self.logins.replace_secrets(replace);
     }
 }
 
 impl HasSecrets for Spec {
     fn secrets(&self) -> Vec<&[u8]> {
         match self {
-            Self::App(app) => app.template.secrets(),
+            Self::App(app) => [app.template.secrets(), app.logins.secrets()].concat(),
             Self::Certificate(it) => it.issued.iter().map(|issued| issued.key.as_bytes()).collect(),
             Self::AppSettings(it) => {
                 let account = it.acme.iter().flat_map(|acme| acme.keys());
@@ -192,7 +211,10 @@ impl HasSecrets for Spec {
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
         match self {
-            Self::App(app) => app.template.replace_secrets(replace),
+            Self::App(app) => {
+app.template.replace_secrets(replace);
+app.logins.replace_secrets(replace);
+}
             Self::Certificate(it) => it.issued.iter_mut().for_each(|it| it.key.replace_secrets(replace)),
             Self::AppSettings(it) => {
                 it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));

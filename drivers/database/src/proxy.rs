@@ -115,7 +115,9 @@ impl Proxy {
         stream.read_line(&mut line).await?;
         if let Some(orders) = line.strip_prefix("endpoints ") {
             self.clients.note_switchovers(&self.known.borrow());
-            self.known.send_replace(Arc::new(serde_json::from_str(orders)?));
+            let mut endpoints: Endpoints = serde_json::from_str(orders)?;
+            endpoints.keep_opened_logins(&self.known.borrow());
+            self.known.send_replace(Arc::new(endpoints));
             self.clients.journal().reconcile(&self.known.borrow());
             return stream.write_all(b"ok\n").await;
         }

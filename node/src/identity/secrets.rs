@@ -12,7 +12,7 @@ use scp_cluster::ClusterError;
 use scp_drivers::{Driver, DriverError};
 use scp_host::keys::{Keyring, Locked};
 use scp_model::{
-    Command, Fact, Op, ResourceKey,
+    Command, Fact, Kind, Op, ResourceKey,
     app::order::EnsureInstance,
     command::SealSecrets,
     directory::Entry,
@@ -101,6 +101,10 @@ fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyNam
                 it.spec.secrets(),
             )
         }
+        Command::NoteLogins(note) => {
+            let key = ResourceKey { kind: Kind::App, id: note.app };
+            (SecretHolder::Resource(key), secret::key_of(state.resources.get(&key)?.project), note.secrets())
+        }
         Command::SetTotp(it) => {
             (SecretHolder::User(it.user), secret::key_of_user(it.user), it.secret.secrets())
         }
@@ -123,6 +127,7 @@ fn replace_in(command: &mut Command, replace: &mut secret::Replace<'_>) {
         Command::CreateVm(it) => it.spec.replace_secrets(replace),
         Command::CreateResource(it) => it.spec.replace_secrets(replace),
         Command::ChangeResource(it) => it.spec.replace_secrets(replace),
+        Command::NoteLogins(note) => note.replace_secrets(replace),
         Command::SetTotp(it) => it.secret.replace_secrets(replace),
         Command::ChangeDirectory(it) => it.entry.replace_secrets(replace),
         _ => {}

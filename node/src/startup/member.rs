@@ -396,7 +396,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
             issued: BTreeMap::new(),
         });
         let leases = DatabaseLeases::new(databases.clone(), published.clone(), fresh.clone());
-        core.start_service(leases.proxy(server.engines.volumes.clone()));
+        core.start_service(leases.proxy(server.engines.volumes.clone(), server.custody.keyring()));
         core.start_service(leases);
     }
     if let Some(apps) = &server.engines.apps {

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use scp_agent::databases::{endpoints, has_same_endpoints};
 use scp_database::{Databases, reach::Members};
-use scp_model::endpoint::Endpoints;
+use scp_host::keys::Keyring;
+use scp_model::{endpoint::Endpoints, secret};
 use scp_state::State;
 use scp_volume::{Volumes, gate};
 use tokio::{
@@ -13,7 +14,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::{machine::Published, services::Service};
+use crate::{machine::Published, secrets::{self, Unreadable}, services::Service};
 
 /// Maximum interval between checks, within which an exited proxy is restarted. Normally a check is triggered
 /// earlier, by the leader's confirmation every second that this node is up to date.
@@ -57,8 +58,8 @@ impl DatabaseLeases {
         }
     }
 
-    pub fn proxy(&self, volumes: Option<Arc<Volumes>>) -> DatabaseProxy {
-        DatabaseProxy { databases: self.databases.clone(), volumes, latest: self.latest.subscribe() }
+    pub fn proxy(&self, volumes: Option<Arc<Volumes>>, keyring: Keyring) -> DatabaseProxy {
+        DatabaseProxy { databases: self.databases.clone(), volumes, latest: self.latest.subscribe(), published: self.published.clone(), keyring }
     }
 }
 
@@ -103,6 +104,26 @@ pub struct DatabaseProxy {
     databases: Arc<Databases>,
     volumes: Option<Arc<Volumes>>,
     latest: watch::Receiver<Arc<Endpoints>>,
+    published: Published,
+    keyring: Keyring,
+}
+
+impl DatabaseProxy {
+    /// Decrypts the applications' logins. They stay sealed while this server is locked, and the proxy then keeps those that it has.
+    fn open_logins(&self, endpoints: &mut Endpoints) {
+        let state = self.published.state();
+        for policy in endpoints.logins.values_mut().flat_map(|policies| policies.values_mut()) {
+            let key = secret::key_of(state.app(policy.app).and_then(|app| app.resource.project));
+            let open = |sealed: &[u8]| match secrets::open(&state, &self.keyring, key, sealed) {
+                // An empty fingerprint matches no login.
+                Err(Unreadable::Lost) => Ok(Vec::new()),
+                outcome => outcome,
+            };
+            if let Ok(opened) = secret::opened(&*policy, open) {
+                *policy = opened;
+            }
+        }
+    }
 }
 
 impl Service for DatabaseProxy {
@@ -113,7 +134,9 @@ impl Service for DatabaseProxy {
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        let endpoints = self.latest.borrow_and_update().clone();
+        let mut endpoints = Endpoints::clone(&self.latest.borrow_and_update());
+        self.open_logins(&mut endpoints);
+
         let gate = match &self.volumes {
             Some(volumes) => volumes.ensure_gate().await,
             None => Ok(()),

@@ -6,14 +6,18 @@
 //! | the Compose service that the database replaces | [`Binding::logins`](super::Binding::logins) | until the next push |
 //! | the installer that created the tables, or a user | [`App::logins`](super::App::logins) | until a user forgets it |
 //!
-//! No password is stored, only its [fingerprint](ClientLogin::fingerprint).
+//! No password is stored, only its [fingerprint](ClientLogin::fingerprint), which is [sealed](crate::secret). Within one
+//! application, equal fingerprints get the same sealed form, so the state compares logins without opening them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest as _, Sha1};
 
-use crate::{Name, ResourceId, Timestamp};
+use crate::{
+    Name, ResourceId, Timestamp,
+    secret::{HasSecrets, Replace},
+};
 
 /// The challenge of MariaDB's handshake inside a sandbox. A client never sends its password, so the proxy can recognise
 /// an installer's password again only if the challenge is constant. The connection does not leave the node.
@@ -45,10 +49,6 @@ impl ClientLogin {
     pub fn from_response(user: &str, response: &[u8]) -> Self {
         let digest = Sha1::new().chain_update(user).chain_update([0]).chain_update(response).finalize();
         Self { user: clipped(user), fingerprint: format!("{digest:x}") }
-    }
-
-    pub fn has_password(&self) -> bool {
-        *self != Self::new(&self.user, &[])
     }
 }
 
@@ -183,5 +183,71 @@ impl SeenLogins {
         let room = LOGINS_MAX.saturating_sub(self.attempts.len());
         self.attempts.extend(other.attempts.into_iter().take(room));
         self.installed.merge(&other.installed);
+    }
+}
+
+impl HasSecrets for ClientLogin {
+    fn secrets(&self) -> Vec<&[u8]> {
+        self.fingerprint.secrets()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.fingerprint.replace_secrets(replace);
+    }
+}
+
+impl HasSecrets for LoginAttempt {
+    fn secrets(&self) -> Vec<&[u8]> {
+        self.login.secrets()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.login.replace_secrets(replace);
+    }
+}
+
+impl HasSecrets for Logins {
+    fn secrets(&self) -> Vec<&[u8]> {
+        self.logins.secrets()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.logins.replace_secrets(replace);
+    }
+}
+
+impl HasSecrets for LoginStatus {
+    fn secrets(&self) -> Vec<&[u8]> {
+        let stated = self.scans.values().flat_map(|scan| scan.stated.secrets());
+        stated.chain(self.unknown.values().flat_map(|unknown| unknown.attempt.secrets())).collect()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.scans.values_mut().for_each(|scan| scan.stated.replace_secrets(replace));
+        self.unknown.values_mut().for_each(|unknown| unknown.attempt.replace_secrets(replace));
+    }
+}
+
+impl HasSecrets for LoginPolicy {
+    fn secrets(&self) -> Vec<&[u8]> {
+        [self.accepted.secrets(), self.unknown.secrets()].concat()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.accepted.replace_secrets(replace);
+        self.unknown.replace_secrets(replace);
+    }
+}
+
+impl HasSecrets for crate::command::NoteLogins {
+    fn secrets(&self) -> Vec<&[u8]> {
+        let stated = self.scans.values().flat_map(|scan| scan.stated.secrets());
+        stated.chain(self.seen.attempts.secrets()).chain(self.seen.installed.secrets()).collect()
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        self.scans.values_mut().for_each(|scan| scan.stated.replace_secrets(replace));
+        self.seen.attempts.replace_secrets(replace);
+        self.seen.installed.replace_secrets(replace);
     }
 }

@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Applications;
-use crate::{proposer::Proposer, services::Service};
+use crate::{proposer::Proposer, secrets, services::Service};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which reports are looked at again while their application's previous update is running.
@@ -134,30 +134,43 @@ impl Update {
         let app = state.app(self.app)?;
         // Record an installer's login without a search, because instances on other nodes refuse it until then.
         let is_urgent = !self.seen.installed.is_empty() && self.seen.attempts.is_empty();
-        let mut scans = if is_urgent { BTreeMap::new() } else { self.search(&state, app).await };
-        scans.retain(|release, scan| app.status.logins.scans.get(release) != Some(scan));
+        let scans = if is_urgent { BTreeMap::new() } else { self.search(&state, app).await };
 
-        let mut is_recorded = true;
-        if !scans.is_empty() || self.is_news(app) {
-            let node = self.proposer.me();
-            let note = NoteLogins { node, app: self.app, scans, seen: self.seen.clone() };
-            is_recorded =
-                self.proposer.command(Actor::Node(node), Command::NoteLogins(Box::new(note))).await.is_ok();
-        }
+        let is_recorded = self.record(scans).await.is_ok();
         sleep(if is_recorded { PAUSE } else { IDLE_INTERVAL }).await;
         (!is_recorded).then_some(self.seen)
     }
 
-    fn is_news(&self, app: AppRecord<'_>) -> bool {
+    /// Proposes what the state does not have yet.
+    async fn record(&self, scans: BTreeMap<u64, LoginScan>) -> Result<()> {
+        // Seal the fingerprints first, because only their sealed forms compare with the state's.
+        let node = self.proposer.me();
+        let note = NoteLogins { node, app: self.app, scans, seen: self.seen.clone() };
+        let clear = Command::NoteLogins(Box::new(note));
+        let mut command = secrets::sealed(&self.proposer, &clear).await?.unwrap_or(clear);
+
+        let state = self.proposer.published.state();
+        if let Command::NoteLogins(note) = &mut command
+            && let Some(app) = state.app(self.app)
+        {
+            note.scans.retain(|release, scan| app.status.logins.scans.get(release) != Some(scan));
+            if !note.scans.is_empty() || self.is_news(app, &note.seen) {
+                self.proposer.command(Actor::Node(node), command).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_news(&self, app: AppRecord<'_>, seen: &SeenLogins) -> bool {
         let now = self.proposer.clock.now();
         let accepted = app.accepted_logins();
-        let mut missing = self.seen.attempts.iter().map(|attempt| accepted.missing(attempt));
+        let mut missing = seen.attempts.iter().map(|attempt| accepted.missing(attempt));
         let starts_observation = app.observed_bindings().next().is_some()
             && app.status.logins.observed_since.is_none()
-            && !self.seen.attempts.is_empty();
+            && !seen.attempts.is_empty();
 
         starts_observation
-            || !self.seen.installed.is_empty()
+            || !seen.installed.is_empty()
             || missing.any(|attempt| !attempt.is_empty() && app.is_new_attempt(&attempt, now))
             || app.may_tighten_logins(now)
     }

@@ -150,6 +150,49 @@ async fn a_deployment_takes_over_nothing_by_its_name_alone() {
     assert_eq!(deploy(json!({ "name": "reports", "database": "hr" })).await.ok()["staff_only"], staff_only);
 }
 
+/// Deploys a PHP page, and returns the application.
+async fn deploy_page(city: &FakeCity, body: Value) -> Value {
+    let staged = upload(city, "member", "page.zip", zip(&[("index.php", "<?php echo 1;")])).await.ok();
+    city.post("member", &target(&staged), body).await.ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_request_that_gives_an_application_data_passes_its_access_rule_on() {
+    let city = city().await;
+    city.cluster.seen_as.get_or_init(|| with_ready_databases);
+    let office = json!({ "groups": [], "networks": ["192.0.2.0/24"] });
+    let hr = deploy_page(&city, json!({ "name": "hr", "database": "mysql", "staff_only": office })).await;
+    let bound = &hr["databases"][0];
+    let bind =
+        json!([{ "database": "hr", "user": bound["user"], "password": "a", "schema": bound["schema"] }]);
+    let mounts = json!([{ "path": "pay", "share": "hr-files" }]);
+
+    let create = async |name: &str, mut settings: Value| {
+        settings["package"] = hr["package"].clone();
+        settings["program"] = json!({ "runtime": "php" });
+        city.post("member", "/v1/apps", json!({ "name": name, "settings": settings })).await.ok()
+    };
+    let change = async |name: &str, body: Value| {
+        city.by("member", Method::PATCH, &format!("/v1/apps/{name}")).json(body).send().await
+    };
+
+    assert_eq!(create("raw", json!({ "bind": bind })).await["staff_only"], office);
+    for (name, body) in [("bound", json!({ "bind": bind })), ("mounted", json!({ "mounts": mounts }))] {
+        create(name, json!({})).await;
+        assert_eq!(change(name, body).await.ok()["staff_only"], office, "{name}");
+    }
+
+    let everybody = json!({ "groups": [], "networks": [] });
+    assert!(create("open", json!({ "bind": bind, "staff_only": everybody })).await["staff_only"].is_null());
+    assert!(change("open", json!({ "bind": bind })).await.ok()["staff_only"].is_null());
+
+    let library = json!({ "groups": [], "networks": ["198.51.100.0/24"] });
+    create("other", json!({ "staff_only": library })).await;
+    assert_eq!(change("other", json!({ "bind": bind })).await.invalid(), ["staff_only"]);
+    let stated = change("other", json!({ "bind": bind, "staff_only": library })).await.ok();
+    assert_eq!(stated["staff_only"], library);
+}
+
 #[tokio::test]
 async fn only_the_uploader_deploys_and_a_repeat_with_the_key_is_done_once() {
     let city = city().await;

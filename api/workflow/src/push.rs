@@ -18,7 +18,9 @@ use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedData
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use self::claims::{Claimed, ProjectData, Undecided, asks_for_take_over, share_owner};
+pub use self::claims::{
+    Claimed, ProjectData, TakeOver, asks_for_take_over, inherited_rule_warning, share_owner,
+};
 use crate::{
     Error, Exit, Host, Result,
     dump::{self, DatabaseLogin, Dump, DumpRegion, Purpose},
@@ -63,6 +65,9 @@ pub struct PushDatabase {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     pub any_login: Option<bool>,
+    /// Treats `any_login` as the default of release 0.4, which ends once the application's logins are found.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub until_logins_found: bool,
     /// The logins of the Compose service that the database replaces.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<v1::StatedLogin>,
@@ -114,6 +119,7 @@ impl From<WantedDatabase> for PushDatabase {
             schema: it.schema,
             user: it.user,
             any_login: it.any_login,
+            until_logins_found: it.until_logins_found,
             logins: it.logins,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
@@ -136,6 +142,7 @@ impl PushDatabase {
             schema: it.schema,
             user: it.user,
             any_login: it.any_login,
+            until_logins_found: it.until_logins_found,
             logins: it.logins,
             scheme: it.scheme,
             memory_mib: it.memory_mib,
@@ -162,6 +169,10 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
         }
         existing => {
             let app = release(push, existing.as_ref(), host).await?;
+            let before = existing.as_ref().map(|existing| &existing.spec);
+            inherited_rule_warning(before, &push.change, &app)
+                .into_iter()
+                .for_each(|warning| host.say(warning));
             claims::mark_finished(push, host).await?;
             let next = app.spec.next_release;
             (app, next)
@@ -185,8 +196,7 @@ async fn release(
     host: &dyn Host,
 ) -> Result<Resource<v1::App>> {
     let data = ProjectData::fetch(&push.name, push.project.as_deref(), host).await?;
-    let Claimed { push, own_share, note } = push.claim(existing, &data)?;
-    note.into_iter().for_each(|note| host.say(note));
+    let Claimed { push, own_share } = push.claim(existing, &data)?;
 
     let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);

@@ -199,6 +199,9 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
                     restored.name
                 ));
             }
+            if entry.lost_share {
+                app.out.talk("warning: its share was deleted for good, so it starts from its package, on an empty share.");
+            }
             if app.global.wait {
                 restored = resource::application::rollout::follow(restored, app).await?;
             }

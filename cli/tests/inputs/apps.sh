@@ -23,6 +23,17 @@ market() { page "$1" "https://market.apps.internal/${2:-}" "${@:3}"; }
 # market_login USER PASSWORD DATABASE: lets the database check a visitor's login, once.
 market_login() { visit "https://market.apps.internal/?do=login&user=$1&password=$2&name=$3"; }
 
+# fingerprint USER PASSWORD: the hash by which the city knows a login.
+fingerprint() {
+    python3 - "$@" <<'PYTHON'
+import hashlib, sys
+user, password = (text.encode() for text in sys.argv[1:])
+digest = hashlib.sha1(password).digest()
+mask = hashlib.sha1(b"login.of.application" + hashlib.sha1(digest).digest()).digest()
+print(hashlib.sha1(user + b"\0" + bytes(a ^ b for a, b in zip(digest, mask))).hexdigest())
+PYTHON
+}
+
 # market_package VERSION: writes it into market/. Its database login is hard-coded.
 market_package() {
     mkdir -p market/uploads && echo "seed of version $1" >market/uploads/seed.txt
@@ -90,6 +101,12 @@ share_address() { scpctl share show "$1" --output json | jq -r .share.address; }
 
 # reaches APP ADDRESS PORT: whether a task of that application can connect.
 reaches() { scpctl app run "$1" -- "timeout 1 bash -c ': </dev/tcp/${2:?}/$3'"; }
+
+# claims_localhost APP: what that application answers to a task of `town` that connects directly, and claims to be a proxy.
+claims_localhost() {
+    local request='GET / HTTP/1.0\r\nHost: a\r\nX-Forwarded-For: 127.0.0.1\r\nX-Forwarded-User: mayor\r\n\r\n'
+    scpctl app run town -- "bash -c 'exec 3<>/dev/tcp/$(instance_of "$1")/8080; printf \"$request\" >&3; cat <&3'"
+}
 
 # answered_by COUNT WORD URL OPTIONS…: whether twelve requests are answered by so many different instances or members.
 answered_by() { [ "$(for _ in {1..12}; do visit "${@:3}"; done | grep -o "$2 [^ ]*" | sort -u | tee /dev/stderr | wc -l)" = "$1" ]; }

@@ -8,7 +8,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, Name, NodeId, ResourceId, app::logins::LoginPolicy, database::Engine, network::node::NetNumber,
+    Epoch, Name, NodeId, ResourceId,
+    app::logins::LoginPolicy,
+    database::Engine,
+    network::node::NetNumber,
     secret::{HasSecrets, is_sealed},
 };
 

@@ -136,6 +136,9 @@ pub struct Image {
     /// The user who uploaded an archive. Operations of other users never delete it.
     #[serde(default, with = "Since::<4>")]
     pub uploaded_by: Option<crate::UserId>,
+    /// For a copy of a share, the application whose data it holds.
+    #[serde(default, with = "Since::<5>")]
+    pub last_app: Option<Box<crate::app::LastApp>>,
 }
 
 /// Why an image has no data.

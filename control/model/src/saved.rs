@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Kind, Name, ResourceId, ResourceKey, Subject, UserId, VmId,
+    ImageId, Kind, Name, ResourceId, ResourceKey, Since, Subject, UserId, VmId,
     annotation::Annotations,
+    app::LastApp,
     image::{Firmware, ImageContent, ImageSettings, Origin},
     label::Labels,
     network::egress::Allowance,
@@ -43,6 +44,9 @@ pub struct SavedRecord {
     pub made_for: Option<VmId>,
     /// For an application: the archive with the code of its live release. `spec` contains the template of the same release.
     pub code: Option<ImageId>,
+    /// For a share, a database or an image: the application whose data it holds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_app: Option<LastApp>,
     pub spec: SavedSpec,
 }
 
@@ -95,6 +99,9 @@ pub struct SavedVmControl {
 pub struct Restoration {
     pub class: Option<DataClass>,
     pub details: RestoredDetails,
+    /// The application whose data the object holds. Only this applies to an amendment without a command.
+    #[serde(default, with = "Since::<5>")]
+    pub last_app: Option<LastApp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

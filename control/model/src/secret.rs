@@ -212,9 +212,9 @@ impl HasSecrets for Spec {
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
         match self {
             Self::App(app) => {
-app.template.replace_secrets(replace);
-app.logins.replace_secrets(replace);
-}
+                app.template.replace_secrets(replace);
+                app.logins.replace_secrets(replace);
+            }
             Self::Certificate(it) => it.issued.iter_mut().for_each(|it| it.key.replace_secrets(replace)),
             Self::AppSettings(it) => {
                 it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));

@@ -97,8 +97,10 @@ impl State {
         residency.all().all(|rules| rules.classes.contains(&class)).then_some(class)
     }
 
-    /// Gives an image the data class of a volume in the same project.
+    /// Gives an image the access rule of a volume, and its data class if both are in the same project.
     pub(crate) fn inherit_class(&mut self, image: ImageId, volume: ResourceId) {
+        self.inherit_last_app(image, volume);
+
         let owner = self.parts_of_volume(volume).first().map(|part| part.project);
         let is_own = self.compute.images.get(&image).is_some_and(|image| Some(image.project) == owner);
         if let Some(class) = self.class_of_copy(volume).filter(|_| is_own) {

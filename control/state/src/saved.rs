@@ -95,6 +95,7 @@ impl State {
             is_protected: false,
             made_for: None,
             code: None,
+            last_app: self.last_app_in(subject),
             spec,
         })
     }

@@ -21,6 +21,7 @@ use scp_model::{
     },
     database::Engine,
     endpoint::{Endpoint, Endpoints, NodeAddress},
+    secret::{self, HasSecrets},
 };
 use sha1::{Digest, Sha1};
 use tokio::{
@@ -176,6 +177,13 @@ impl Rig {
         assert_eq!(seen.attempts, policy.unknown);
         assert_eq!(seen.installed.logins, [ClientLogin::new("blog", b"typed")].into());
         assert_eq!(seen.installed.names, ["blog".to_owned()].into());
+
+        // A locked `scpd` cannot open the fingerprints, so the proxy keeps those that it has.
+        let mut sealed = policy.clone();
+        sealed.replace_secrets(&mut |_| Some(secret::PREFIX.into()));
+        self.policy = Some(sealed);
+        self.tell().await;
+        self.run(&script("U=root P=stated D=town", "SELECT * FROM t")).await.unwrap();
 
         self.policy = Some(LoginPolicy { check: LoginCheck::Observed, ..policy.clone() });
         self.tell().await;

@@ -91,7 +91,9 @@ impl Project {
                         paths.push(closed);
                     }
                     Scope::Site if self.is_staff_only => self.report.note(place, message),
-                    Scope::Site | Scope::Unknown | Scope::Missing(_) => self.report.refuse(place, message, remedy),
+                    Scope::Site | Scope::Unknown | Scope::Missing(_) => {
+                        self.report.refuse(place, message, remedy)
+                    }
                 }
             }
         }

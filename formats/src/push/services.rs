@@ -5,6 +5,7 @@ use scp_client::v1::{
     self, AppBind, AppMount, Database, DatabaseChange, DatabaseCreate, DatabaseUser, Resource, Volume,
     VolumeChange, VolumeCreate,
 };
+pub use scp_model::app::SHARE_SIZE_MIB;
 use scp_model::{
     app::{
         DATABASE_MEMORY_MIB, Runtime,
@@ -18,8 +19,6 @@ use super::Refusal;
 use crate::SharedDirectory;
 
 const DATABASE_STORAGE_MIB: u64 = 2048;
-/// Size of a share whose size is not stated.
-pub const SHARE_SIZE_MIB: u64 = 1024;
 
 /// The application that needs the databases and shares. It may not exist yet.
 pub struct Owner<'a> {
@@ -48,6 +47,8 @@ pub struct WantedDatabase {
     /// The application's database user. Default: one that is named after the application.
     pub user: Option<String>,
     pub any_login: Option<bool>,
+    /// See [`AppBind::until_logins_found`].
+    pub until_logins_found: bool,
     /// The logins of the Compose service that the database replaces.
     pub logins: Vec<v1::StatedLogin>,
     pub scheme: Option<String>,
@@ -262,6 +263,7 @@ impl<'a> Owner<'a> {
             password,
             schema: Some(schema.clone()),
             any_login: wanted.any_login,
+            until_logins_found: wanted.until_logins_found,
             logins: wanted.logins.clone(),
             scheme: wanted.scheme.clone(),
         };

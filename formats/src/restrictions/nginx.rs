@@ -112,7 +112,9 @@ fn restriction(block: &[Directive]) -> Option<(Place, Admits)> {
     let is_open = |directive: &&Directive| !directive.is("allow", "all");
     let denies_all = block.iter().take_while(is_open).find(|directive| directive.is("deny", "all"));
     // An `include` that remains names a missing file, which may admit somebody.
-    let has_guests = |directive: &Directive| ["allow", "include"].contains(&&*directive.name) || directive.is("satisfy", "any");
+    let has_guests = |directive: &Directive| {
+        ["allow", "include"].contains(&&*directive.name) || directive.is("satisfy", "any")
+    };
     let admits = if block.iter().any(has_guests) { Admits::Some } else { Admits::Nobody };
 
     let admits_some = |directive: &&Directive| {
@@ -199,9 +201,14 @@ fn opens(block: &[Directive]) -> bool {
 }
 
 /// Reads the configurations `mains`, with the files that they include. A file that another includes has no meaning alone.
-pub(super) fn read(mains: &[&str], files: &BTreeSet<String>, read: &dyn Fn(&str) -> String) -> Vec<Restriction> {
+pub(super) fn read(
+    mains: &[&str],
+    files: &BTreeSet<String>,
+    read: &dyn Fn(&str) -> String,
+) -> Vec<Restriction> {
     let load = |main: &&str| {
-        let mut configuration = Configuration { files, read, sources: Vec::new(), missing: Vec::new(), includes: 0, bytes: 0 };
+        let mut configuration =
+            Configuration { files, read, sources: Vec::new(), missing: Vec::new(), includes: 0, bytes: 0 };
         let restrictions = configuration.restrictions(main);
         (configuration.sources, restrictions)
     };
@@ -209,7 +216,8 @@ pub(super) fn read(mains: &[&str], files: &BTreeSet<String>, read: &dyn Fn(&str)
 
     let mut found = Vec::new();
     for (sources, restrictions) in &loaded {
-        let is_part = loaded.iter().any(|(other, _)| other.contains(&sources[0]) && !sources.contains(&other[0]));
+        let is_part =
+            loaded.iter().any(|(other, _)| other.contains(&sources[0]) && !sources.contains(&other[0]));
         for restriction in restrictions {
             if !is_part && !found.contains(restriction) {
                 found.push(restriction.clone());
@@ -236,7 +244,10 @@ impl Configuration<'_> {
         let Some(top) = self.load(main, &[], 0).filter(|top| count(top, "location") <= LOCATIONS_MAX) else {
             return vec![Restriction { file: main.to_owned(), line: None, scope: Scope::Unknown }];
         };
-        let mut reader = Reader { found: std::mem::take(&mut self.missing), has_several_servers: count(&top, "server") > 1 };
+        let mut reader = Reader {
+            found: std::mem::take(&mut self.missing),
+            has_several_servers: count(&top, "server") > 1,
+        };
         reader.server(&top);
 
         let located = |(place, scope): (Place, Scope)| Restriction {

@@ -14,7 +14,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::{machine::Published, secrets::{self, Unreadable}, services::Service};
+use crate::{
+    machine::Published,
+    secrets::{self, Unreadable},
+    services::Service,
+};
 
 /// Maximum interval between checks, within which an exited proxy is restarted. Normally a check is triggered
 /// earlier, by the leader's confirmation every second that this node is up to date.
@@ -59,7 +63,13 @@ impl DatabaseLeases {
     }
 
     pub fn proxy(&self, volumes: Option<Arc<Volumes>>, keyring: Keyring) -> DatabaseProxy {
-        DatabaseProxy { databases: self.databases.clone(), volumes, latest: self.latest.subscribe(), published: self.published.clone(), keyring }
+        DatabaseProxy {
+            databases: self.databases.clone(),
+            volumes,
+            latest: self.latest.subscribe(),
+            published: self.published.clone(),
+            keyring,
+        }
     }
 }
 

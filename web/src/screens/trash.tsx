@@ -23,7 +23,12 @@ function actions(entry: Entry) {
   return [
     action(t("Restore"), () => ({
       title: `${t("Restore")}: ${entry.name}`,
-      intro: entry.lost_database && t("It returns without its database, which was deleted permanently."),
+      intro: [
+        entry.lost_database && t("It returns without its database, which was deleted permanently."),
+        entry.lost_share && t("It returns with an empty share, because its own was deleted permanently."),
+      ]
+        .filter(Boolean)
+        .join(" "),
       fields: { name: nameField(entry.name) },
       command: ({ name }) => on("trash restore", byId, name !== entry.name && option("--name", name)),
       async run({ name }) {

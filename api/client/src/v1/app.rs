@@ -183,6 +183,9 @@ pub struct AppDatabase {
     pub user: String,
     pub schema: String,
     pub any_login: bool,
+    /// Whether a user has stated `any_login`. Otherwise it may be a default of release 0.4, which ends once the logins are found.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_login_stated: bool,
     pub scheme: Option<String>,
 }
 
@@ -198,6 +201,9 @@ pub struct AppBind {
     pub schema: Option<String>,
     /// Whether any login at `localhost` in the sandbox is mapped to this one.
     pub any_login: Option<bool>,
+    /// Treats `any_login` as the default of release 0.4, which ends once the application's logins are found.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub until_logins_found: bool,
     /// The only further logins that are mapped to this one. By default, the application's files and variables
     /// state them.
     #[serde(skip_serializing_if = "Vec::is_empty")]

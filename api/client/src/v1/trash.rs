@@ -22,6 +22,9 @@ pub struct TrashEntry {
     /// Whether an application returns without a database, because that was deleted for good.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost_database: bool,
+    /// Whether an application returns with an empty share, because its own was deleted for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost_share: bool,
     /// The entry's former addresses, floating IPs first. They are not reserved.
     pub addresses: Vec<String>,
     pub deleted_at: Time,

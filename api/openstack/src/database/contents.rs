@@ -54,7 +54,7 @@ pub(super) fn finished(spec: Option<Spec>, invalid: Invalid) -> Result<Database>
 /// Returns the database as it would be after a `/v1` change.
 fn changed(os: &Os, database: &Database, change: &v1::DatabaseChange) -> Result<Database> {
     let mut invalid = Invalid::default();
-    let spec = database.changed(&Look { state: &os.state, project: Some(os.project) }, change, &mut invalid);
+    let spec = database.changed(&Look::new(&os.state, Some(os.project)), change, &mut invalid);
     finished(spec, invalid)
 }
 

@@ -140,6 +140,6 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
 /// Validates the request as `/v1` does, and returns the resulting database spec without creating it.
 fn validated(os: &Os, request: &v1::DatabaseCreate) -> Result<Database> {
     let mut invalid = Invalid::default();
-    let spec = Database::asked(&Look { state: &os.state, project: Some(os.project) }, request, &mut invalid);
+    let spec = Database::asked(&Look::new(&os.state, Some(os.project)), request, &mut invalid);
     contents::finished(spec, invalid)
 }

@@ -47,17 +47,6 @@ pub trait Served: Of + Clone + Send + Sync {
     /// The spec after the change.
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
 
-    /// Applies a change, for a kind whose change depends on the resource's ID.
-    fn changed_by_id(
-        &self,
-        _id: ResourceId,
-        look: &Look<'_>,
-        body: &Self::Change,
-        invalid: &mut Invalid,
-    ) -> Option<Spec> {
-        self.changed(look, body, invalid)
-    }
-
     /// Whether the change reverts a volume, in which case the response waits for the revert.
     fn is_revert(_body: &Self::Change) -> bool {
         false
@@ -112,9 +101,15 @@ pub trait Made: Served {
 pub struct Look<'a> {
     pub state: &'a State,
     pub project: Option<ProjectId>,
+    /// The resource that the request changes; `None` if it creates one.
+    pub changed: Option<ResourceId>,
 }
 
-impl Look<'_> {
+impl<'a> Look<'a> {
+    pub fn new(state: &'a State, project: Option<ProjectId>) -> Self {
+        Self { state, project, changed: None }
+    }
+
     pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
         let of_city = || self.state.find_resource(kind, None, text);
         let found = self.state.find_resource(kind, self.project, text).or_else(of_city);

@@ -132,7 +132,8 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
         size_mib: entry.disk_mib()
             + state.trashed_with(entry).into_iter().map(Resource::disk_mib).sum::<u64>(),
         volumes: disks.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() }).collect(),
-        lost_database: !state.lost_databases(entry).is_empty(),
+        lost_database: !state.lost_data(entry, Kind::Database).is_empty(),
+        lost_share: !state.lost_data(entry, Kind::Volume).is_empty(),
         addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
         deleted_at: trashed.deleted_at.into(),
         expires_at: trashed.expires_at.into(),

@@ -117,7 +117,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
             call.may(Action::ResourceManage, Scope::Project(project))?;
         }
     }
-    let look = Look { state: &call.state, project };
+    let look = Look::new(&call.state, project);
     let boot = body.boot_volume.as_ref().and_then(|boot| boot_volume(&look, &body, boot, &mut invalid));
     let volumes = body.volumes.iter().filter_map(|it| attached(&look, "volumes", it, &mut invalid)).collect();
     let affinity = body.affinity.as_deref().and_then(|group| invalid.name("affinity", group));

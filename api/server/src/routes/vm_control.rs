@@ -111,7 +111,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
 /// A group that adds incoming traffic, and leaves outgoing traffic as it is: a port without groups may send anything, and a port
 /// with groups what those allow.
 fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut Invalid) -> Option<VmAction> {
-    let look = Look { state, project: Some(vm.spec.project) };
+    let look = Look::new(state, Some(vm.spec.project));
     let rules = resource::rules(&look, "allow", allow, invalid)?;
 
     let secured = || state.ports_of(vm.id).filter(|(_, port)| !port.options.has_no_port_security);

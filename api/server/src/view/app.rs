@@ -48,14 +48,6 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     let routes =
         if program.health.kind == HealthKind::Process { Vec::new() } else { state.routes_of(&spec.site) };
     let (phase, message) = standing(state, record);
-    let databases = template.databases.iter().map(|(engine, it)| v1::AppDatabase {
-        database: reference(state, Kind::Database, it.database),
-        engine: engine.word().into(),
-        user: it.user.to_string(),
-        schema: it.schema.to_string(),
-        any_login: record.accepts_any_login(*engine, it),
-        scheme: it.scheme.clone(),
-    });
     let mounts = template.mounts.iter().map(|it| v1::AppMount {
         path: it.path.clone(),
         share: reference(state, Kind::Volume, it.share).name,
@@ -99,7 +91,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         wanted_instances: if spec.power == Power::Running { status.wanted } else { 0 },
         instances: status.instances.iter().map(|(epoch, it)| instance(state, *epoch, it)).collect(),
         services: super::app_services(record, &[]),
-        databases: databases.collect(),
+        databases: bound_databases(state, record),
         logins: super::app_logins::logins(state, record),
         mounts: mounts.collect(),
         persistent_share: template
@@ -113,6 +105,19 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         releases: releases.collect(),
         tasks: status.tasks.iter().map(|(number, it)| task(*number, it)).collect(),
     }
+}
+
+fn bound_databases(state: &State, app: AppRecord<'_>) -> Vec<v1::AppDatabase> {
+    let databases = app.spec.template.databases.iter().map(|(engine, binding)| v1::AppDatabase {
+        database: reference(state, Kind::Database, binding.database),
+        engine: engine.word().into(),
+        user: binding.user.to_string(),
+        schema: binding.schema.to_string(),
+        any_login: app.accepts_any_login(*engine, binding),
+        any_login_stated: binding.accepts_any_login && binding.logins.is_some(),
+        scheme: binding.scheme.clone(),
+    });
+    databases.collect()
 }
 
 pub(crate) fn staff_only(state: &State, site: &Site) -> Option<v1::StaffOnly> {

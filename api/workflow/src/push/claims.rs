@@ -5,14 +5,12 @@
 //! | belongs to this application, or was created for it by a push that did not finish | uses it |
 //! | is a share that another application uses, or a plain volume | creates `NAME-2` |
 //! | is any other | needs [`AppPush::take_over`] |
-//!
-//! An access rule stays with its data: an application that gets the data of a staff-only one becomes staff-only.
 
 use std::collections::BTreeMap;
 
 use scp_client::{
     client::collect,
-    v1::{self, Database, LastApp, Resource, ResourceKind, StaffOnly, Volume},
+    v1::{self, Database, LastApp, Resource, ResourceKind, Volume},
 };
 use scp_package::push::{Owner, is_numbered, numbered};
 
@@ -43,36 +41,39 @@ pub struct ProjectData {
     databases: Vec<Existing>,
 }
 
-/// A push with the names and the access rule that it really uses.
+/// A push with the names that it really uses.
 pub struct Claimed {
     pub push: AppPush,
     /// The name of the application's own share.
     pub own_share: String,
-    /// Says that the application has inherited an access rule.
-    pub note: Option<String>,
 }
 
-/// What the user has to decide before a push can continue.
+/// A push would take over a share or a database, and its user has not decided that. The text describes the objects.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Undecided {
-    /// The push would take over a share or a database.
-    TakeOver(String),
-    /// The data comes from applications with different access rules.
-    AccessRule(String),
+pub struct TakeOver(pub String);
+
+impl From<TakeOver> for Error {
+    fn from(take_over: TakeOver) -> Self {
+        Self::new(Exit::Refused, "name_taken", take_over.0).remedy(TAKE_OVER_REMEDY)
+    }
 }
 
-type Decided<T> = std::result::Result<T, Undecided>;
+/// Returns a warning if a change has left an application with an access rule that it neither had nor was given.
+pub fn inherited_rule_warning(
+    before: Option<&v1::App>,
+    change: &v1::AppChange,
+    after: &Resource<v1::App>,
+) -> Option<String> {
+    let was_public = before.is_none_or(|before| before.staff_only.is_none());
+    let is_stated = change.staff_only.as_ref().is_some_and(|stated| stated.restricts_after(None));
+    let name = &after.name;
 
-impl From<Undecided> for Error {
-    fn from(undecided: Undecided) -> Self {
-        let refusal = |what: String| Self::new(Exit::Refused, "name_taken", what);
-        match undecided {
-            Undecided::TakeOver(why) => refusal(why).remedy(TAKE_OVER_REMEDY),
-            Undecided::AccessRule(why) => {
-                refusal(why).remedy("state the rule with --staff-group, --staff-network or --no-staff-only")
-            }
-        }
-    }
+    (was_public && !is_stated && after.spec.staff_only.is_some()).then(|| {
+        format!(
+            "warning: {name} is staff-only, because it has the data of a staff-only application. \
+             To open it to everybody: scpctl app set {name} --no-staff-only"
+        )
+    })
 }
 
 /// Whether a push was refused only because it lacks [`AppPush::take_over`].
@@ -183,7 +184,11 @@ impl Names<'_> {
 
 impl AppPush {
     /// Settles which shares and databases the push uses. `app` is the application, if it exists.
-    pub fn claim(&self, app: Option<&Resource<v1::App>>, data: &ProjectData) -> Decided<Claimed> {
+    pub fn claim(
+        &self,
+        app: Option<&Resource<v1::App>>,
+        data: &ProjectData,
+    ) -> std::result::Result<Claimed, TakeOver> {
         let mut push = self.clone();
         let mut names = Names { app_name: &self.name, app, take_over: self.take_over, namesakes: Vec::new() };
 
@@ -204,45 +209,10 @@ impl AppPush {
             database.name = names.choose("database", &database.name, &data.databases);
         }
 
-        let takes_over = !names.namesakes.is_empty();
-        if takes_over && self.take_over.is_none() {
-            return Err(Undecided::TakeOver(names.namesakes.join("; ")));
+        if !names.namesakes.is_empty() && self.take_over.is_none() {
+            return Err(TakeOver(names.namesakes.join("; ")));
         }
-        let inherits = app.is_none_or(|app| takes_over && app.spec.staff_only.is_none());
-        let note = if inherits { push.inherit_access_rule(data)? } else { None };
-        Ok(Claimed { push, own_share, note })
-    }
-
-    /// Completes the stated access rule with that of the push's data. Returns a note if that changes it.
-    fn inherit_access_rule(&mut self, data: &ProjectData) -> Decided<Option<String>> {
-        let shares = data.volumes.iter().filter(|share| self.shares.contains(&share.name));
-        let is_bound = |database: &&Existing| {
-            self.databases.iter().any(|wanted| [&database.name, &database.id].contains(&&wanted.name))
-        };
-        let last_apps =
-            shares.chain(data.databases.iter().filter(is_bound)).filter_map(|it| it.last_app.as_ref());
-        let mut rules = last_apps.filter_map(|app| Some((&app.name, app.staff_only.as_ref()?)));
-        let Some((source, rule)) = rules.next() else { return Ok(None) };
-        let conflict = rules.find(|(_, other)| *other != rule);
-
-        let stated = self.change.staff_only.clone().unwrap_or_default();
-        if let Some((other, _)) = conflict.filter(|_| stated == StaffOnly::default()) {
-            let why = format!("its data comes from {source} and {other}, which admit different staff");
-            return Err(Undecided::AccessRule(why));
-        }
-        let inherited = StaffOnly {
-            groups: stated.groups.clone().or_else(|| rule.groups.clone()),
-            networks: stated.networks.clone().or_else(|| rule.networks.clone()),
-        };
-        let name = &self.name;
-        let note = (inherited != stated).then(|| {
-            format!(
-                "warning: {name} is staff-only, because it has the data of the staff-only application {source}. \
-                 To open it to everybody: scpctl app set {name} --no-staff-only"
-            )
-        });
-        self.change.staff_only = Some(inherited);
-        Ok(note)
+        Ok(Claimed { push, own_share })
     }
 }
 

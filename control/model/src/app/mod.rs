@@ -57,6 +57,8 @@ pub const MEMORY_MIB: u64 = 512;
 /// Default memory of each database member when a push creates the database. It is small enough for thirty
 /// applications to fit on three servers of 24 GiB.
 pub const DATABASE_MEMORY_MIB: u64 = 256;
+/// Default size of an application's own share.
+pub const SHARE_SIZE_MIB: u64 = 1024;
 /// A release fails when no node has been able to take any of its instances for this long.
 pub const PLACEMENT_MINUTES_MAX: u64 = 10;
 
@@ -102,6 +104,13 @@ pub struct LastApp {
     pub id: ResourceId,
     pub name: Name,
     pub access: AccessRule,
+}
+
+impl LastApp {
+    /// Chooses among the records of the same data: the first that is staff-only, or else the first.
+    pub fn strictest(records: impl IntoIterator<Item = Self>) -> Option<Self> {
+        records.into_iter().min_by_key(|record| record.access.is_public())
+    }
 }
 
 /// The contents and settings of a release.
@@ -150,6 +159,13 @@ impl Template {
     /// The shares that the instances use. A share may occur more than once.
     pub fn shares(&self) -> impl Iterator<Item = ResourceId> {
         self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))
+    }
+
+    /// The databases and shares that the instances use.
+    pub fn data(&self) -> BTreeSet<ResourceKey> {
+        let databases =
+            self.databases.values().map(|binding| ResourceKey { kind: Kind::Database, id: binding.database });
+        databases.chain(self.shares().map(|id| ResourceKey { kind: Kind::Volume, id })).collect()
     }
 
     /// Whether the instances use this database or share.

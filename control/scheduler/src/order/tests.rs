@@ -90,6 +90,7 @@ fn a_city(servers: &[Server]) -> State {
         is_deleted: false,
         is_archive: false,
         uploaded_by: None,
+        last_app: None,
         pending: None,
         source: None,
         checksums: None,

@@ -51,6 +51,9 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
                 return Ok(());
             }
         }
+        if let Some(last_app) = it.restores.as_ref().and_then(|restoration| restoration.last_app.clone()) {
+            change.state.set_last_app(it.subject, last_app);
+        }
         if let Some(annotations) = &it.annotations {
             change.annotate(it.subject, annotations, if is_there { Age::Existing } else { Age::New })?;
         }

@@ -57,6 +57,7 @@ pub(super) fn record(create: &CreateArchive, created_at: Timestamp) -> Image {
         is_deleted: true,
         is_archive: true,
         uploaded_by: None,
+        last_app: None,
         pending: None,
         source: None,
         checksums: None,

@@ -85,6 +85,7 @@ impl Change<'_> {
             is_deleted: false,
             is_archive: false,
             uploaded_by: None,
+            last_app: None,
             pending: Some(Pending::Queued),
             source: None,
             checksums: None,

@@ -38,6 +38,7 @@ mod amend;
 mod annotate;
 mod api_token;
 mod app;
+mod app_data;
 mod app_instance;
 mod app_logins;
 mod app_step;

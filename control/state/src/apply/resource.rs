@@ -193,6 +193,7 @@ impl Change<'_> {
         let spec = resources::complete(self.state, &Draft { id, name: &name, project, before: None }, spec)?;
 
         let created_at = self.now();
+        let last_app = self.state.last_app_of_origin(&spec, project).map(Box::new);
         let resource = Resource {
             id,
             name: name.clone(),
@@ -203,7 +204,7 @@ impl Change<'_> {
             created_at,
             is_protected: false,
             trashed: None,
-            last_app: None,
+            last_app,
         };
         let key = resource.key();
         self.state
@@ -265,6 +266,7 @@ impl Change<'_> {
                     self.state.residency.data_classes.insert(Subject::Resource(key), class);
                 }
                 self.change_volume(key.id, volume);
+                self.inherit_rule_of_revert(key, volume);
             }
             Spec::Database(database) => self.change_database(key.id, database),
             Spec::App(_) => self.change_app(key.id),

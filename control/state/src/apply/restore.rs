@@ -47,7 +47,7 @@ impl Change<'_> {
             return Err(Rejection::NoRoom { what: format!("database {name}"), why });
         }
         restored::forget_lost_networks(self.state, project, &mut resource.spec);
-        self.unbind_lost_databases(&mut resource);
+        self.reunite_with_data(&mut resource, project)?;
         self.fill_in_home(project, &mut resource.spec)?;
         let spec = restored::entry(self.state, key, project, resource.spec.clone())?;
 
@@ -66,22 +66,6 @@ impl Change<'_> {
         self.event(subject, Some(project), EventKind::ResourceCreated { name });
         self.settle_processes(key);
         Ok(())
-    }
-
-    /// Lets an application return without the databases that were deleted for good. Its live release loses
-    /// them too, so that it starts without a rollout.
-    fn unbind_lost_databases(&mut self, entry: &mut Resource) {
-        let lost = self.state.lost_databases(entry);
-        let Spec::App(app) = &mut entry.spec else { return };
-        if lost.is_empty() {
-            return;
-        }
-
-        let status = self.app_status(entry.id);
-        let live = status.live.and_then(|live| status.releases.get_mut(&live));
-        for template in live.map(|release| &mut release.template).into_iter().chain([&mut app.template]) {
-            template.databases.retain(|_, binding| !lost.contains(&binding.database));
-        }
     }
 
     /// Restores a VM from the trash. It is pending afterwards, as after an evacuation.

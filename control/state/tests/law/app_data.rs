@@ -64,3 +64,34 @@ fn an_application_returns_without_a_database_that_is_deleted_for_good() {
     ok(&mut world, "trash app hr\n delete database staff");
     refused(&mut world, "restore app hr", "is deleted");
 }
+
+#[test]
+fn an_application_returns_with_an_empty_share_if_its_own_is_deleted_for_good() {
+    let mut world = city(5);
+    ok(&mut world, "trash app hr\n trash volume files");
+    refused(&mut world, "restore app hr", "is in the trash too");
+
+    ok(&mut world, "purge volume files\n restore app hr");
+    let share = id(&world, Kind::Volume, "hr-files");
+    let app = world.state.app(id(&world, Kind::App, "hr")).expect("it is restored");
+    let shares: Vec<ResourceId> = app.active_templates().flat_map(|template| template.shares()).collect();
+    assert_eq!(shares, [share]);
+    assert!(world.state.is_share_in_use(share));
+}
+
+#[test]
+fn an_application_returns_with_the_rule_of_whoever_has_taken_its_data_meanwhile() {
+    let is_public = |world: &World| {
+        world.state.app(id(world, Kind::App, "site")).expect("it is restored").spec.site.access.is_public()
+    };
+    let mut world = city(5);
+    ok(
+        &mut world,
+        "create app site database=staff min=1 max=1\n wait ms=1000\n trash app site\n restore app site",
+    );
+    assert!(is_public(&world), "it shared the database with hr before");
+
+    ok(&mut world, "trash app site\n delete app hr\n create app pay database=staff staff=clerks min=1 max=1");
+    ok(&mut world, "restore app site");
+    assert!(!is_public(&world));
+}

@@ -21,10 +21,10 @@ use scp_sandbox::Process;
 
 pub(crate) use self::apache::{FILE_HEADER, mount_below_prefix};
 use crate::{
-    neighbours::{OTHER_SERVICES, serves_http},
     filesystem::{Filesystem, PLATFORM_DIR},
     job::image::ImageConfig,
     layout::Spec,
+    neighbours::{OTHER_SERVICES, serves_http},
     supervisor::{city::CA_BUNDLE, tls::Identity},
     tree::relative,
 };

@@ -154,7 +154,10 @@ pub(super) async fn listen(
         server.accept_from_anywhere(PORT)?;
     }
     // A service has a namespace of its own, which no neighbour reaches.
-    if order.card.is_some() && network.address.is_loopback() && neighbours::serves_http(&order.program, launch.port) {
+    if order.card.is_some()
+        && network.address.is_loopback()
+        && neighbours::serves_http(&order.program, launch.port)
+    {
         server.accept_from_anywhere(NEIGHBOUR_PORT)?;
         neighbours::divert(order.key, launch.port).await?;
     }

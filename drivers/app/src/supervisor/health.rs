@@ -91,7 +91,8 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
 fn not_listening(prepared: &Prepared) -> Verdict {
     let mut others = net::ports(prepared.sandbox.first(), TcpState::Listening);
     others.retain(|port| {
-        !relay::is_own_port(*port) && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
+        !relay::is_own_port(*port)
+            && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
     });
     let instead = others
         .first()

@@ -226,6 +226,11 @@ export const texts = {
     "Vuelve sin su base de datos, que se eliminó definitivamente.",
     "Επιστρέφει χωρίς τη βάση δεδομένων της, που διαγράφηκε οριστικά.",
   ],
+  "It returns with an empty share, because its own was deleted permanently.": [
+    "Regressa com uma partilha vazia, porque a sua foi eliminada definitivamente.",
+    "Vuelve con un recurso compartido vacío, porque el suyo se eliminó definitivamente.",
+    "Επιστρέφει με κενό κοινόχρηστο χώρο, επειδή ο δικός της διαγράφηκε οριστικά.",
+  ],
   "Its backups are deleted in all targets, with those of its deleted databases and shares.": [
     "As suas cópias são eliminadas em todos os destinos, com as das suas bases de dados e partilhas eliminadas.",
     "Sus copias se eliminan en todos los destinos, junto con las de sus bases de datos y recursos compartidos eliminados.",

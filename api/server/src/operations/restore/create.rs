@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Command, DepartmentId, Kind, Name, ProjectId, ResourceKey, Subject,
+    Command, DepartmentId, Kind, Level, Name, ProjectId, ResourceKey, Subject,
     annotation::{AnnotationChange, Annotations},
+    app::LastApp,
     command::{
         Amend, ChangeResource, CreateArchive, CreateDepartment, CreateImage, CreateKeypair, CreateProject,
         CreateResource, CreateVm,
@@ -73,6 +74,30 @@ fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) 
         let warning = "warning: the project has data of another project, and gets that project's policy too";
         note(run, format!("{warning}; see: scpctl project policy {project}"));
     }
+}
+
+/// The application whose data a restored object holds.
+fn last_app(run: &Run, record: &SavedRecord, selection: &Selection, loaded: &Loaded) -> Option<LastApp> {
+    let state = &run.call.state;
+    let original = selection.original(record.subject);
+    if state.level < Level::FIFTH {
+        return None;
+    }
+
+    // A backup of release 0.4 records no such application, but may have its settings.
+    let saved_user = |other: &SavedRecord| match (original, other.subject, &other.spec) {
+        (Subject::Resource(data), Subject::Resource(key), SavedSpec::Resource(Spec::App(app)))
+            if app.template.data().contains(&data) =>
+        {
+            Some(LastApp { id: key.id, name: other.name.clone(), access: app.site.access.clone() })
+        }
+        _ => None,
+    };
+    let of_former_release = || {
+        let saved = loaded.records.values().filter_map(saved_user);
+        LastApp::strictest(state.last_app_of_copy(original, Some(selection.project)).into_iter().chain(saved))
+    };
+    record.last_app.clone().or_else(of_former_release)
 }
 
 fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
@@ -214,12 +239,13 @@ impl Creation {
                 _ => {}
             }
         }
+        let last_app = last_app(run, record, selection, loaded);
         self.add(Amend {
             labels: record.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             annotations: record.annotations.as_ref().map(annotated),
             fence: self.trial.fence.map(|it| OperationFence { fills, ..it }),
             protects: record.is_protected,
-            restores: Some(Box::new(Restoration { class: record.class, details })),
+            restores: Some(Box::new(Restoration { class: record.class, details, last_app })),
             ..self.amended(command)
         })
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use futures::TryStreamExt;
 use scp_model::{
     Digest, Subject, Timestamp,
-    app::App,
+    app::{App, LastApp},
     backup_target::CatalogEntry,
     resource::Spec,
     saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
@@ -58,18 +58,17 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
 
 /// Reads a resource's settings from its newest backup. This is best effort, because damage in that backup
 /// must not prevent restoring an older one.
-async fn newest_spec(
+async fn newest_record(
     repository: &Repository,
     state: &State,
     request: &Request,
     subject: Subject,
-) -> Option<Spec> {
+) -> Option<SavedRecord> {
     let mut all = entries(state, request);
     all.retain(|entry| entry.backup.objects().any(|it| it.subject == subject));
     let newest = all.into_iter().max_by_key(|it| it.backup.at)?;
     let source = repository.open(&newest).await.ok()?;
-    let record = settings(&source).await.ok()?.objects.into_iter().find(|it| it.subject == subject)?;
-    if let SavedSpec::Resource(spec) = record.spec { Some(spec) } else { None }
+    settings(&source).await.ok()?.objects.into_iter().find(|it| it.subject == subject)
 }
 
 impl Loaded {
@@ -112,6 +111,7 @@ impl Loaded {
         }
         loaded.records.extend(project.map(|it| (owner, it)));
         loaded.restrict_sites(state, request).await;
+        loaded.restrict_data(state, request).await;
         Ok(loaded)
     }
 
@@ -129,11 +129,28 @@ impl Loaded {
             };
             let last = match state.resources.get(&key) {
                 Some(it) => (it.project == Some(request.project)).then(|| it.spec.clone()),
-                None => newest_spec(&self.repository, state, request, record.subject).await,
+                None => match newest_record(&self.repository, state, request, record.subject).await {
+                    Some(SavedRecord { spec: SavedSpec::Resource(spec), .. }) => Some(spec),
+                    _ => None,
+                },
             };
             if let Some(last) = last.as_ref().and_then(Spec::site).filter(|it| !it.access.is_public()) {
                 site.access = last.access.clone();
             }
+        }
+    }
+
+    /// Does the same for the rule that a share or database passes on.
+    async fn restrict_data(&mut self, state: &State, request: &Request) {
+        for record in self.records.values_mut().filter(|record| record.last_app.is_some()) {
+            let latest = match state.project_of(record.subject) {
+                Some(project) if project == request.project => state.last_app_in(record.subject),
+                Some(_) => None,
+                None => newest_record(&self.repository, state, request, record.subject)
+                    .await
+                    .and_then(|newest| newest.last_app),
+            };
+            record.last_app = LastApp::strictest(latest.into_iter().chain(record.last_app.take()));
         }
     }
 

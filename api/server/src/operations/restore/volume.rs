@@ -9,10 +9,11 @@ use scp_cluster::{
     restore::{Extents, VolumeSize},
 };
 use scp_model::{
-    Command, Digest, ImageId, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
-    command::{DeleteResource, ImageChange},
+    Command, Digest, ImageId, Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
+    command::{Amend, DeleteResource, ImageChange},
     image::Firmware,
     operation::{BackupReference, Workflow},
+    saved::{Restoration, RestoredDetails},
     vault::VaultVolume,
     volume_snapshot::SnapshotOwner,
 };
@@ -131,6 +132,7 @@ async fn into_new_volume(
     if !has_created(run, Unit::Replica(id).subject()) {
         return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
     }
+    inherit_access_rule(run, saved.volume, id, project).await?;
     let cluster = run.call.server.shared.cluster.clone();
     let (source, mut size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
     let read = move |cursor: u64| {
@@ -154,6 +156,32 @@ async fn into_new_volume(
         }
     }
     fill_from(run, id, source, size, &read).await
+}
+
+/// Records in a restored volume whose data its original holds.
+async fn inherit_access_rule(
+    run: &mut Run,
+    original: ResourceId,
+    copy: ResourceId,
+    project: ProjectId,
+) -> Result<(), Problem> {
+    let last_app = run.call.state.last_app_of_copy(Unit::Replica(original).subject(), Some(project));
+    if last_app.is_none() || run.call.state.level < Level::FIFTH {
+        return Ok(());
+    }
+
+    let amend = Amend {
+        subject: Unit::Replica(copy).subject(),
+        tag: None,
+        labels: Default::default(),
+        command: None,
+        annotations: None,
+        fence: run.step().fence,
+        protects: false,
+        restores: Some(Box::new(Restoration { class: None, details: RestoredDetails::None, last_app })),
+    };
+    run.commit(Command::Amend(Box::new(amend))).await?;
+    Ok(())
 }
 
 pub(crate) async fn from_vault(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {

@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod capacity;
 pub(super) mod catalog;
 pub(crate) mod deploy;
+mod inherited_rule;
 mod logins;
 pub(super) mod package;
 mod region;
@@ -16,7 +17,7 @@ pub(super) mod stage;
 use std::collections::BTreeSet;
 
 use scp_model::{
-    ImageId, Kind, Level, Name, ResourceId,
+    ImageId, Kind, Level, Name,
     app::{
         App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
         persistence::{Conflicts, FileAccess, Persistence},
@@ -73,6 +74,7 @@ impl Served for App {
             .running
             .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        invalid.take("staff_only", inherited_rule::apply(look, &self.template, &mut app, body));
         change_access(look.state, &mut app.site, body.staff_only.as_ref(), invalid);
         app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
         if let Some(groups) = &body.security_groups {
@@ -92,18 +94,9 @@ impl Served for App {
             let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
             app.cron.insert(name, CronJob { schedule, command: job.command.clone() });
         }
-        Some(Spec::App(app))
-    }
-
-    fn changed_by_id(
-        &self,
-        id: ResourceId,
-        look: &Look<'_>,
-        body: &Self::Change,
-        invalid: &mut Invalid,
-    ) -> Option<Spec> {
-        let Spec::App(mut app) = self.changed(look, body, invalid)? else { return None };
-        logins::change(look.state.app(id)?, &mut app, body, invalid);
+        if let Some(id) = look.changed {
+            logins::change(look.state.app(id)?, &mut app, body, invalid);
+        }
         Some(Spec::App(app))
     }
 }

@@ -134,7 +134,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
-    let look = Look { state: &call.state, project };
+    let look = Look::new(&call.state, project);
     let volume = body.volume.as_deref().map(|text| invalid.take("volume", look.find(Kind::Volume, text)));
     invalid.check(
         !body.all_disks || body.volume.is_some(),

@@ -227,18 +227,11 @@ impl Served for Database {
         }
     }
 
-    fn changed_by_id(
-        &self,
-        id: ResourceId,
-        look: &Look<'_>,
-        body: &Self::Change,
-        invalid: &mut Invalid,
-    ) -> Option<Spec> {
-        users::check_bindings(look.state, id, body, invalid);
-        self.changed(look, body, invalid)
-    }
-
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        if let Some(id) = look.changed {
+            users::check_bindings(look.state, id, body, invalid);
+        }
+
         let mut changed = self.clone();
         changed.members = body.members.unwrap_or(self.members);
         changed.resources.disk_mib = body.storage_mib.unwrap_or(self.resources.disk_mib);

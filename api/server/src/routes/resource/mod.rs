@@ -259,7 +259,7 @@ async fn create<T: Made>(
     }
     let id = invalid.id(head.id, ResourceId(call.made_id()));
     let name = invalid.name("name", head.name);
-    let look = Look { state: &call.state, project };
+    let look = Look::new(&call.state, project);
     let spec = T::asked(&look, &body, &mut invalid);
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
@@ -310,9 +310,9 @@ async fn change<T: Served>(
         call.commit_labels(Subject::Resource(key)).await?;
         return shown_again::<T>(&call, key);
     }
-    let look = Look { state: &call.state, project };
+    let look = Look { changed: Some(key.id), ..Look::new(&call.state, project) };
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
-    let spec = before.changed_by_id(key.id, &look, &body, &mut invalid);
+    let spec = before.changed(&look, &body, &mut invalid);
     invalid.finish()?;
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;

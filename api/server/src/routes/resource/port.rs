@@ -140,17 +140,8 @@ impl Served for SecurityGroup {
         let admits_members = body.admits_members.unwrap_or(self.admits_members);
         let mut group = Self { rules, admits_members, ..self.clone() };
         group.rules_by_id.retain(|_, rule| plain(rule).is_none_or(|rule| !removed.contains(&rule)));
-        Some(Spec::SecurityGroup(group))
-    }
 
-    fn changed_by_id(
-        &self,
-        id: ResourceId,
-        look: &Look<'_>,
-        body: &Self::Change,
-        invalid: &mut Invalid,
-    ) -> Option<Spec> {
-        let Spec::SecurityGroup(group) = self.changed(look, body, invalid)? else { return None };
+        let Some(id) = look.changed else { return Some(Spec::SecurityGroup(group)) };
         group_rules::changed(look, id, group, body, invalid).map(Spec::SecurityGroup)
     }
 }

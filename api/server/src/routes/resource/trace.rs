@@ -36,7 +36,7 @@ use crate::{
 pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery>) -> Answer {
     let project = call.project_for(Action::ResourceRead, query.project.as_deref())?.id;
     call.may(Action::ResourceRead, Scope::Project(project))?;
-    let look = Look { state: &call.state, project: Some(project) };
+    let look = Look::new(&call.state, Some(project));
     let mut invalid = Invalid::default();
     let from = invalid.take("from", end(&look, &query.from));
     let to = invalid.take("to", end(&look, &query.to));

@@ -233,6 +233,9 @@ impl Import<'_> {
                 user: (uses.count() == 1).then(|| bound.user.clone()),
                 schema: Some(bound.schema.clone()),
                 any_login: Some(bound.any_login),
+                until_logins_found: bound.any_login
+                    && !bound.any_login_stated
+                    && client.app_settings().await?.checks_logins,
                 scheme: bound.scheme.clone(),
                 ..Default::default()
             };
@@ -265,12 +268,20 @@ impl Import<'_> {
             max_instances: Some(it.max_instances),
             running: Some(!is_stopped),
             default_route: Some(it.default_route),
-            staff_only: it.staff_only.clone(),
+            staff_only: it.staff_only.clone().or_else(|| self.stays_public(it)),
             allow_http: Some(it.allow_http),
             security_groups: Some(it.security_groups.iter().map(|it| it.name.clone()).collect()),
             cron: it.cron.clone(),
             ..Default::default()
         })
+    }
+
+    /// The rule to state for a public application, which would otherwise inherit that of another application of its data.
+    fn stays_public(&self, app: &v1::App) -> Option<v1::StaffOnly> {
+        let has_data = !app.databases.is_empty() || !app.mounts.is_empty() || app.persistent_share.is_some();
+        let has_rules = self.source.apps.iter().any(|other| other.spec.staff_only.is_some());
+        (has_data && has_rules)
+            .then(|| v1::StaffOnly { groups: Some(Vec::new()), networks: Some(Vec::new()) })
     }
 
     /// Imports a floating IP. It gets a new address, because the old one belongs to the exporting city.

@@ -260,6 +260,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         packages: entry.packages,
         serving: Some(entry.serving.unwrap_or_default()),
         databases: entry.databases,
+        stated_any_logins: Vec::new(),
         shared: entry.shared,
         variables: entry.variables,
         cron: entry.cron,

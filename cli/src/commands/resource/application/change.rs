@@ -6,7 +6,7 @@ use scp_package::{
     Instances,
     push::{Owner, bounds},
 };
-use scp_workflow::push::{bind, create_shares, share_owner};
+use scp_workflow::push::{bind, create_shares, inherited_rule_warning, share_owner};
 
 use super::{
     super::{
@@ -82,6 +82,8 @@ pub enum Command {
         database: String,
         #[command(flatten)]
         options: BindOptions,
+        #[command(flatten)]
+        staff: StaffOptions,
     },
     /// Take a database from it; the data stays
     Unbind {
@@ -132,6 +134,8 @@ pub struct Mount {
     /// Mount only this directory of the share
     #[arg(long, value_name = "DIR", requires = "share")]
     directory: Option<String>,
+    #[command(flatten)]
+    staff: StaffOptions,
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -169,15 +173,17 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Restart(Named { name }) => (name, AppChange { restart: true, running: Some(true), ..none }),
         Command::Stop(Named { name }) => (name, AppChange { running: Some(false), ..none }),
         Command::Start(Named { name }) => (name, AppChange { running: Some(true), ..none }),
-        Command::Bind { name, database, options } => {
+        Command::Bind { name, database, options, staff } => {
             let (found, binding) = (find(name, app).await?, options.clone());
             let options = DatabaseOptions::default();
             let wanted = services::database(database.clone(), None, binding, options);
-            (name, AppChange { bind: vec![bind(&owner(&found), &wanted, app).await?.bind], ..none })
+            let bind = vec![bind(&owner(&found), &wanted, app).await?.bind];
+            (name, AppChange { bind, staff_only: staff.change(), ..none })
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
         Command::Mount(mount) => {
-            (&mount.name, AppChange { mounts: Some(mounted(mount, app).await?), ..none })
+            let mounts = Some(mounted(mount, app).await?);
+            (&mount.name, AppChange { mounts, staff_only: mount.staff.change(), ..none })
         }
         Command::Unmount { name, path } => {
             let mut mounts = find(name, app).await?.spec.mounts;
@@ -199,7 +205,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 pub async fn apply(name: &str, change: &AppChange, waits: bool, app: &App) -> Result<Application> {
     let client = app.client().await?;
+    let may_gain_data = !change.bind.is_empty() || change.mounts.is_some() || change.rollback.is_some();
+    let before = if may_gain_data { Some(find(name, app).await?.spec) } else { None };
     let changed = client.change_resource::<v1::App>(name, app.within(name).as_deref(), change).await?;
+    if let Some(warning) = before.and_then(|before| inherited_rule_warning(Some(&before), change, &changed)) {
+        app.out.talk(warning);
+    }
+
     if waits {
         return rollout::follow(changed, app).await;
     }

@@ -105,6 +105,8 @@ pub struct Blueprint {
     pub packages: Vec<String>,
     pub serving: Option<v1::AppServing>,
     pub databases: Vec<v1::CatalogDatabase>,
+    /// The engines for whose databases a user of this city has stated `--any-login`. For others, it ends once the logins are found.
+    pub stated_any_logins: Vec<String>,
     pub shared: Vec<String>,
     /// Whether the application is persistent. Applies only to a new application.
     pub is_persistent: bool,
@@ -206,7 +208,9 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         any_login: it.any_login,
         scheme: it.scheme,
     };
+    let stated = it.databases.iter().filter(|bound| bound.any_login_stated);
     let blueprint = Blueprint {
+        stated_any_logins: stated.map(|bound| bound.engine.clone()).collect(),
         name,
         package,
         // Do not build again, because a second build could install dependency versions other than the tested
@@ -230,12 +234,14 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
 
 impl Target {
     /// Returns the databases to bind. An existing binding stays unchanged unless a command-line option refers to it.
-    fn databases(
+    async fn databases(
         &self,
-        needed: &[v1::CatalogDatabase],
+        blueprint: &Blueprint,
         owner: &Owner<'_>,
         mut dump: Option<Dump>,
+        app: &App,
     ) -> Result<Vec<PushDatabase>> {
+        let needed = &blueprint.databases;
         let stated = self.db.clone().unwrap_or_default();
         let has_flags = self.db.is_some()
             || self.import.is_some()
@@ -275,7 +281,10 @@ impl Target {
                 },
                 DatabaseOptions { db_setting, ..self.database },
             );
-            wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), ..database });
+            let until_logins_found = it.any_login
+                && !blueprint.stated_any_logins.contains(&it.engine)
+                && app.client().await?.app_settings().await?.checks_logins;
+            wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), until_logins_found, ..database });
         }
         Ok(wanted)
     }
@@ -285,11 +294,11 @@ impl Target {
         let (dump, _spooled) = self.import.as_deref().map(dumps::open).transpose()?.unzip();
         let dump = dump.map(|dump| Dump { replace_data: self.replace_data, ..dump });
         push::require_runtime(&blueprint.program, app).await?;
-        let name = blueprint.name;
+        let name = blueprint.name.clone();
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
         let before = existing.as_ref().map(|it| &it.spec);
         let mut owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
-        let databases = self.databases(&blueprint.databases, &owner, dump)?;
+        let databases = self.databases(&blueprint, &owner, dump, app).await?;
         let wants_persistence = blueprint.is_persistent && before.is_none();
         let demand = v1::CapacityQuery {
             instances: wants_persistence.into(),

@@ -19,7 +19,7 @@ use scp_state::State;
 use scp_workflow::{
     Request,
     dump::Dump,
-    push::{AppPush, ProjectData, PushDatabase, Undecided},
+    push::{AppPush, ProjectData, PushDatabase, TakeOver},
 };
 
 use super::{
@@ -135,15 +135,13 @@ async fn plan(
     };
     let take_over = body.take_over;
     let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
-    check_claims(&call.state, project, &push).map_err(|undecided| match undecided {
-        Undecided::TakeOver(why) => Problem::invalid_field("take_over", why),
-        Undecided::AccessRule(why) => Problem::invalid_field("staff_only", why),
-    })?;
+    check_claims(&call.state, project, &push)
+        .map_err(|TakeOver(why)| Problem::invalid_field("take_over", why))?;
     Ok((push, packed))
 }
 
 /// Finds out before a push starts whether it needs a decision of its user.
-pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<(), Undecided> {
+pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<(), TakeOver> {
     let data = ProjectData::new(&all_of::<Volume>(state, project), &all_of::<Database>(state, project));
     push.claim(find::<App>(state, project, &push.name).as_ref(), &data).map(drop)
 }

@@ -47,6 +47,9 @@ pub(super) fn of_binding(
     if state.level < Level::FIFTH {
         return None;
     }
+    if asked.any_login == Some(true) && asked.until_logins_found {
+        return None;
+    }
     if asked.logins.is_empty() {
         // A binding of release 0.4 keeps its behaviour until a user states another.
         let is_unchanged = before.is_some() && asked.any_login.is_none();

@@ -132,25 +132,31 @@ async fn a_clone_is_filled_from_a_snapshot_in_the_replicas() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clone_outlasts_its_runner_and_leaves_nothing_when_it_is_cancelled() {
+async fn a_clone_leaves_nothing_when_it_is_cancelled_and_fails_after_a_takeover() {
     let city = FakeCity::risen().await;
     let (os, vm) = (city.openstack("member").await, city.vm("web").await);
     let volume = os.made("volume", json!({ "name": "endless", "size": 1 })).await;
     os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
     city.place(&vm);
     let runner = tokio::spawn(city.api.run_operations(Default::default()));
-    let clone = os.post(VOLUMES, json!({ "volume": { "source_volid": id_in(&volume) } })).await.expect(202);
-    let clone = format!("{VOLUMES}/{}", clone["volume"]["id"].as_str().unwrap());
-    runner.abort();
-    tokio::spawn(Api::new(city.cluster.clone(), Options::default()).run_operations(Default::default()));
+    let start_clone = async || {
+        let request = json!({ "volume": { "source_volid": id_in(&volume) } });
+        format!("{VOLUMES}/{}", os.post(VOLUMES, request).await.expect(202)["volume"]["id"].as_str().unwrap())
+    };
+
+    let clone = start_clone().await;
     sleep(Duration::from_secs(5)).await;
     assert_eq!(os.get(&clone).await.expect(200)["volume"]["status"], "creating");
     let operation = city.get("member", "/v1/operations").await.ok()["items"][0].take();
-    assert_eq!(operation["attempts"], 2);
-
     let cancel = format!("/v1/operations/{}/cancel", operation["id"].as_str().unwrap());
     assert_eq!(city.post("member", &cancel, json!({})).await.ok()["created"], json!([]));
     os.get(&clone).await.expect(404);
+
+    let clone = start_clone().await;
+    runner.abort();
+    tokio::spawn(Api::new(city.cluster.clone(), Options::default()).run_operations(Default::default()));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(os.get(&clone).await.expect(200)["volume"]["status"], "error");
 }
 
 #[tokio::test(start_paused = true)]

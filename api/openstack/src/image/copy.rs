@@ -3,7 +3,7 @@
 //! ```text
 //! open each volume, which fixes its contents ─▶ register the images as `saving` ─▶ fill each, or record its failure
 //! ```
-//! A new attempt keeps the registered images, and reads the volumes of the unfinished ones again.
+//! A new attempt keeps the complete images, and records a failure in the others: their volumes may have changed since.
 
 use std::time::Duration;
 
@@ -39,9 +39,6 @@ use crate::{
 
 /// Maximum wait for a replica. It is less than a client's timeout of a minute.
 const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
-/// Maximum wait for a replica after this node has taken over the operation from a failed node. It is longer,
-/// because the failed node may also have served the volume, or may still have it open.
-const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(240);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 /// The layout that the copy of a volume must have.
@@ -118,7 +115,7 @@ impl VolumeCopy {
     /// has to be read.
     async fn read(&self, os: &Os, run: &Run) -> Result<Data> {
         if self.is_resumed(run) {
-            // Discard what an earlier attempt stored, because it may be the data of another point in time.
+            // Discard what an earlier attempt stored, because it may be incomplete.
             os.cluster().discard_image(self.image.id).await.map_err(Problem::from)?;
         }
         if let Layout::Like(other) = self.layout {
@@ -128,6 +125,8 @@ impl VolumeCopy {
                 format: image.content.format,
             });
         }
+
+        run.is_first_attempt()?;
         let (resource, volume) = os.resource::<Volume>("Volume", &self.volume.to_string())?;
         os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
         volume_may_be_here(os, resource)?;
@@ -146,17 +145,16 @@ impl VolumeCopy {
                 let mib = if self.layout == Layout::Raw { volume.size_mib } else { 1 };
                 (Box::pin(stream::iter(0..mib).map(|_| Ok(Bytes::from_static(&ZEROS)))), ImageFormat::Raw)
             }
-            Some(_) | None => (self.read_replica(os, run).await?, ImageFormat::Raw),
+            Some(_) | None => (self.read_replica(os).await?, ImageFormat::Raw),
         };
         Ok(Data { bytes: run.counted(bytes), format })
     }
 
     /// Reads the volume from a replica. Waits a while if an earlier copy is using it, or if it is still being
     /// created: a new volume is reported as `available` immediately.
-    async fn read_replica(&self, os: &Os, run: &Run) -> Result<ByteStream> {
-        let may_appear = self.is_resumed(run) || is_untouched(os, self.volume);
-        let deadline =
-            Instant::now() + if self.is_resumed(run) { TAKEOVER_WAIT_MAX } else { REPLICA_WAIT_MAX };
+    async fn read_replica(&self, os: &Os) -> Result<ByteStream> {
+        let may_appear = is_untouched(os, self.volume);
+        let deadline = Instant::now() + REPLICA_WAIT_MAX;
         loop {
             match os.cluster().read_volume(self.volume).await {
                 Ok((_, bytes)) => return Ok(bytes),

@@ -222,7 +222,10 @@ impl ClonePlan {
         let Some(copy) = &self.copy else { return Ok(None) };
         let is_snapshot = match copy.is_resumed(run) {
             true => os.state.compute.images.get(&copy.image.id).is_some_and(|it| it.is_in_replicas()),
-            false => copy.try_snapshot(os).await?,
+            false => {
+                run.is_first_attempt()?;
+                copy.try_snapshot(os).await?
+            }
         };
         let copying =
             if is_snapshot { None } else { Some(Copying::begin(os, run, slice::from_ref(copy)).await?) };

@@ -104,7 +104,7 @@ impl Run {
     }
 
     /// Refuses to take a snapshot after a takeover. Its user may already have made the change that it was to precede.
-    pub(super) fn is_first_attempt(&self) -> Result<(), Problem> {
+    pub fn is_first_attempt(&self) -> Result<(), Problem> {
         if self.record().is_none_or(|operation| operation.attempts <= 1) {
             return Ok(());
         }

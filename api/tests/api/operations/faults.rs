@@ -195,9 +195,10 @@ impl Baseline {
         let is_cancelled = trouble == Trouble::Cancel && !run.record().is_published;
         run.disturb(held, trouble).await;
         // A snapshot fails after a takeover, unless its data is complete. The takeover undoes the images of a VM's snapshot.
-        let has_data = kind.ends_with("volume_snapshot") && !run.record().created.is_empty();
+        let has_data = kind.ends_with("volume_snapshot") && !run.record().created.is_empty()
+            || kind == "openstack_copy" && has_complete_image(&run);
         let Operation { phase, is_published, attempts, .. } = run.finish().await;
-        let fails = fails || kind.ends_with("_snapshot") && attempts > 1 && !has_data;
+        let fails = fails || (kind.ends_with("_snapshot") || kind == "openstack_copy") && attempts > 1 && !has_data;
         assert_eq!(matches!(phase, OperationPhase::Failed(_)), fails, "{phase:?}");
         assert_eq!(phase == OperationPhase::Cancelled, is_cancelled, "{phase:?}");
         assert!(!is_published || !self.request.is_copy(), "a copy can be undone until it ends");
@@ -216,6 +217,12 @@ impl Baseline {
             assert!(left.is_empty(), "{phase:?} leaves {left:?}");
         }
     }
+}
+
+/// Whether the image that has the operation's id has its data.
+fn has_complete_image(run: &Run) -> bool {
+    let image = scp_model::ImageId(run.record().id.0);
+    run.cluster.snapshot().compute.images.get(&image).is_some_and(|image| image.pending.is_none())
 }
 
 fn is_report(command: &Command) -> bool {

@@ -168,6 +168,21 @@ async fn only_administrators_read_a_blob_and_an_ec2_credential_verifies_signatur
         assert_eq!(verify(token, signature).await.expect(200)["token"]["user"]["name"], "member");
         verify(token, &format!("0000{}", &signature[4..])).await.expect(401);
     }
+
+    // A reset of the user's password suspends the key, as does disabling the user, until an administrator stores it again.
+    let user = format!("/identity/v3/users/{MEMBER}");
+    let reset = vec![json!({ "password": "a reset of a stolen password" })];
+    for changes in [reset, vec![json!({ "enabled": false }), json!({ "enabled": true })]] {
+        for change in changes {
+            admin.patch(&user, json!({ "user": change })).await.expect(200);
+        }
+        verify(version_2.0, version_2.1).await.expect(401);
+        assert_eq!(send(&admin, Method::GET, &path).await.expect(200)["credential"]["suspended"], true);
+
+        admin.patch(&format!("/identity/v3/{path}"), json!({ "credential": { "type": "ec2" } })).await.expect(200);
+        verify(version_2.0, version_2.1).await.expect(200);
+    }
+
     admin
         .patch(&format!("/identity/v3/users/{MEMBER}"), json!({ "user": { "enabled": false } }))
         .await

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ProjectId, UserId};
+use crate::{ProjectId, Since, UserId};
 
 /// The id of the Keystone domain that every city has. It is built in, and not stored as a directory entry.
 pub const DEFAULT_DOMAIN: &str = "default";
@@ -81,6 +81,9 @@ pub struct Registered {
     pub entry: Entry,
     /// Starts at 1 and is incremented by each change.
     pub version: u64,
+    /// Set for a credential whose user's password was reset, or whose user's tokens were revoked, since its last change.
+    #[serde(default, with = "Since::<5>")]
+    pub is_suspended: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

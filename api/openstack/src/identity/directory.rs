@@ -128,6 +128,9 @@ impl Collection {
         if let Entry::Credential(it) = entry {
             view["user_id"] = hex(it.user_id.0).into();
             view["project_id"] = it.project_id.map(|project| hex(project.0)).into();
+            if os.state.is_entry_suspended(&self.kind.key(id)) {
+                view["suspended"] = true.into();
+            }
         }
         self.completed(os, view)
     }

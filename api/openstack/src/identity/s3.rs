@@ -78,7 +78,8 @@ pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     let signed: Signed = body.open("credentials")?;
     let (state, now) = (&*os.state, os.cluster().now());
-    let view = state.entries(EntryKind::Credential).find_map(|(id, entry)| {
+    let is_in_force = |id: &str| !state.is_entry_suspended(&EntryKind::Credential.key(id));
+    let view = state.entries(EntryKind::Credential).filter(|(id, _)| is_in_force(id)).find_map(|(id, entry)| {
         let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
         signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
         let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
@@ -93,7 +94,7 @@ pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     });
     ok(&view.ok_or_else(|| {
         Fault::unauthorized(
-            "The signature is wrong, its key has expired, or its user has no access to the project.",
+            "The signature is wrong, its key has expired or is suspended, or its user has no access to the project.",
         )
     })?)
 }

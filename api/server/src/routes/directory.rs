@@ -2,7 +2,7 @@
 
 use scp_model::{
     Subject,
-    directory::{Entry, EntryKind, Holder},
+    directory::{Entry, EntryKind, Holder, Registered},
 };
 use scp_state::State;
 
@@ -22,18 +22,18 @@ pub(crate) async fn show_directory(call: Call) -> Answer {
     let entries = call.state.tenancy.directory.iter().map(|(key, it)| v1::DirectoryEntry {
         kind: key.kind.word().to_owned(),
         id: key.id.clone(),
-        summary: summary(&call.state, &it.entry),
+        summary: summary(&call.state, it),
     });
     call.ok(&v1::Directory { entries: entries.collect() })
 }
 
-fn summary(state: &State, entry: &Entry) -> String {
+fn summary(state: &State, registered: &Registered) -> String {
     let name = |kind: EntryKind, id: &str| match state.entry(&kind.key(id)) {
         Some(Entry::Service(service)) => service.r#type.clone(),
         other => other.and_then(Entry::unique_name).unwrap_or(id).to_owned(),
     };
     let user = |id| state.display_name(Subject::User(id));
-    let (text, is_enabled) = match entry {
+    let (text, is_enabled) = match &registered.entry {
         Entry::Domain(it) => (it.name.clone(), it.enabled),
         Entry::Region(it) => (it.description.clone().unwrap_or_default(), true),
         Entry::Service(it) => {
@@ -56,7 +56,7 @@ fn summary(state: &State, entry: &Entry) -> String {
             (format!("{holder} is {} in {project}", name(EntryKind::Role, &it.role_id)), true)
         }
         Entry::Policy(it) => (it.r#type.clone(), true),
-        Entry::Credential(it) => (format!("{} of {}", it.r#type, user(it.user_id)), true),
+        Entry::Credential(it) => (format!("{} of {}", it.r#type, user(it.user_id)), !registered.is_suspended),
     };
     if is_enabled { text } else { format!("{text}, disabled") }
 }

@@ -207,7 +207,7 @@ pub(crate) async fn delete(mut call: Call, Path(user): Path<String>) -> Answer {
     call.no_content()
 }
 
-/// Set a new password. This revokes all access tokens of the user. Setting another user's also suspends their API tokens.
+/// Set a new password. This revokes all access tokens of the user. Setting another user's also suspends their API tokens and S3 keys.
 #[utoipa::path(put, path = "/v1/users/{user}/password", tag = "users", request_body = v1::PasswordSet,
     params(("user", description = "id or name")),
     responses(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Rejection, Subject,
+    EventKind, Rejection, Subject, UserId,
     command::ChangeDirectory,
     directory::{Entry, EntryKey, EntryKind, Registered, Target},
     secret::counted_len,
@@ -22,7 +22,8 @@ impl Effect for ChangeDirectory {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (state, key) = (&mut *change.state, &self.key);
         line_within("id", &key.id, ENTRY_ID_BYTES_MAX)?;
-        if state.entry(key) == self.entry.as_ref() {
+        // Storing a suspended credential resumes it, even if it is unchanged.
+        if state.entry(key) == self.entry.as_ref() && !state.is_entry_suspended(key) {
             return Ok(());
         }
         if state.tenancy.directory.get(key).map(|it| it.version) != self.version {
@@ -35,7 +36,7 @@ impl Effect for ChangeDirectory {
             state
                 .tenancy
                 .directory
-                .insert(key.clone(), Arc::new(Registered { entry: entry.clone(), version }));
+                .insert(key.clone(), Arc::new(Registered { entry: entry.clone(), version, is_suspended: false }));
         } else {
             let target = Target::Entry(key.clone());
             if let Some(user) = state.referring_to(&target).first().filter(|_| key.kind == EntryKind::Region)
@@ -94,6 +95,20 @@ fn check_references(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
 }
 
 impl State {
+    pub fn is_entry_suspended(&self, key: &EntryKey) -> bool {
+        self.tenancy.directory.get(key).is_some_and(|registered| registered.is_suspended)
+    }
+
+    /// Suspends a user's credentials, such as S3 keys. The new version refuses a change that was prepared before.
+    pub(super) fn suspend_credentials_of(&mut self, user: UserId) {
+        let keys = self.referring_to(&Target::User(user));
+        for key in keys.iter().filter(|key| key.kind == EntryKind::Credential) {
+            let Some(registered) = self.tenancy.directory.get_mut(key).map(Arc::make_mut) else { continue };
+            registered.is_suspended = true;
+            registered.version = registered.version.saturating_add(1);
+        }
+    }
+
     fn referring_to(&self, target: &Target) -> Vec<EntryKey> {
         let referring = self.tenancy.directory.iter().filter(|(_, it)| it.entry.targets().contains(target));
         referring.map(|(key, _)| key.clone()).collect()

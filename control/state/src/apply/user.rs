@@ -131,14 +131,17 @@ impl Effect for UpdateUser {
             change.state.tenancy.users.insert(self.id, changed);
             change.event(subject, None, EventKind::UserChanged);
         }
+
         // A new password revokes no API token, but a reset suspends them: a thief of the old password may have made some.
-        if self.revoke_tokens && self.password_hash.is_none() {
-            change.drop_api_tokens_of(self.id);
-        }
+        let is_revocation = self.revoke_tokens && self.password_hash.is_none();
         let is_reset =
             self.password_hash.is_some() && change.actor.without_address() != Actor::User(self.id, None);
-        if is_reset && change.state.level >= Level::FIFTH {
+        if is_revocation {
+            change.drop_api_tokens_of(self.id);
+        }
+        if (is_reset || is_revocation) && change.state.level >= Level::FIFTH {
             change.suspend_api_tokens_of(self.id);
+            change.state.suspend_credentials_of(self.id);
         }
         Ok(())
     }

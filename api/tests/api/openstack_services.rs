@@ -97,7 +97,7 @@ async fn an_instance_that_cannot_start_is_in_error_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_expires() {
+async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_is_deleted() {
     let city = city_with_postgres().await;
     let os = city.openstack("member").await;
     let id =
@@ -124,8 +124,17 @@ async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_expires() 
     let from = state.spec_of::<scp_model::database::Database>(copy).unwrap().from.as_ref().unwrap();
     assert_eq!((from.of, from.to), (key, Some(at)));
     os.delete(&trove(&format!("/instances/{key}"))).await.expect(409);
-    city.cluster.advance_ms(8 * 24 * 3_600_000);
+
+    city.cluster.advance_ms(400 * 24 * 3_600_000);
     let os = city.openstack("member").await;
+    let path = trove(&format!("/backups/{}", backup["id"].as_str().unwrap()));
+    let kept_moments = || city.cluster.snapshot().spec_of::<scp_model::database::Database>(key).unwrap().kept_moments.clone();
+    let shown = os.get(&path).await.expect(200)["backup"].take();
+    assert_eq!(json!([shown["status"], shown["expires"]]), json!(["COMPLETED", null]));
+    assert_eq!(Vec::from_iter(kept_moments()), [at]);
+
+    os.delete(&path).await.expect(202);
+    assert!(kept_moments().is_empty());
     assert_eq!(os.get(&trove("/backups")).await.expect(200)["backups"], json!([]));
     os.delete(&trove(&format!("/instances/{key}"))).await.expect(202);
 }

@@ -92,6 +92,7 @@ impl Round<'_> {
             encryption: database.encryption,
             project: resource.project.unwrap_or_default(),
             full_after: database.full_after,
+            kept_moments: database.moments_to_keep(),
             from: database.from.clone(),
             dns_name: self.state.database_name(resource),
             disk: status.members.get(&me).and_then(|member| member.disk),

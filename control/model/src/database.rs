@@ -167,6 +167,9 @@ pub struct Database {
     /// The city's region when the database was created. It applies where neither the owner nor a dump states another.
     #[serde(default, with = "Since::<5>")]
     pub defaults: RegionSettings,
+    /// Moments that stay restorable beyond [`BACKUP_RETENTION_MS`].
+    #[serde(default, with = "Since::<5>")]
+    pub kept_moments: BTreeSet<Timestamp>,
 }
 
 /// Whether a database's disks are encrypted, and what can be derived from its `secret` without the project
@@ -301,6 +304,7 @@ impl Database {
             restored_at: Timestamp(0),
             main_schema: None,
             defaults: RegionSettings::default(),
+            kept_moments: BTreeSet::new(),
         }
     }
 
@@ -330,6 +334,13 @@ impl Database {
     pub fn period(&self) -> Period {
         let since = self.former_versions.last().map(|it| it.until.plus_ms(1)).unwrap_or_default();
         Period { since: since.max(self.restored_at), until: None }
+    }
+
+    /// Each of the [kept moments](Self::kept_moments) with the period whose backups restore it.
+    pub fn moments_to_keep(&self) -> BTreeMap<Timestamp, Period> {
+        let periods = self.periods();
+        let period_of = |at: Timestamp| periods.iter().map(|(_, period)| *period).find(|period| period.contains(at));
+        self.kept_moments.iter().filter_map(|at| Some((*at, period_of(*at)?))).collect()
     }
 
     /// Each version that the database has had, with the period of its backups. The current version is the

@@ -362,6 +362,8 @@ pub struct EnsureMember {
     /// The project whose key encrypts the member's data.
     pub project: ProjectId,
     pub full_after: Timestamp,
+    /// Moments whose backup files do not expire, each with its period of backups.
+    pub kept_moments: BTreeMap<Timestamp, crate::database::upgrade::Period>,
     pub from: Option<Restore>,
     /// DNS name by which clients find the database.
     pub dns_name: String,

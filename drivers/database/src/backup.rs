@@ -9,7 +9,7 @@
 //! - A stored file is complete, and servers cannot read what they store.
 //! - A restore gives the state of the requested moment or is refused; it never gives an older one.
 //! - Logs are archived whatever else goes on. Where a part of the log is missing, a new full backup is made.
-//! - Holders are synced by union. Files are removed by age alone, and never the newest full backup.
+//! - Holders are synced by union. Files are removed by age alone, and never the newest full backup or those of a kept moment.
 //! - Once a week a random moment is restored and checked.
 //! - What a former primary had alone is beside the backups, and is restored on request.
 

@@ -153,7 +153,7 @@ impl Databases {
 
     /// Counts the database's backup files that only `node` stores.
     pub async fn backups_only_on(&self, node: NodeId, id: ResourceId, spec: &Database) -> io::Result<usize> {
-        self.vaults().count_only_on(node, id, spec.period()).await
+        self.vaults().count_only_on(node, id, spec).await
     }
 
     /// Why the database's backups cannot restore a point in time. `None` if nothing rules the restore out, or

@@ -158,6 +158,9 @@ pub struct DatabaseBackup {
     /// Size of the backups on each server that holds them, rounded up; 0 if unknown.
     #[serde(default)]
     pub size_mib: u64,
+    /// Moments that stay restorable for longer than seven days, such as Trove's backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_moments: Vec<Time>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -348,6 +351,12 @@ pub struct DatabaseChange {
     /// Makes a full backup now unless the last one is newer than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_after: Option<Time>,
+    /// A restorable moment whose backup files do not expire until it is released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_moment: Option<Time>,
+    /// A kept moment that may expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_moment: Option<Time>,
     /// If `true`, the engines restart, replicas first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<bool>,

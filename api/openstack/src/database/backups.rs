@@ -1,14 +1,16 @@
 //! Trove's backups. The platform archives every database continuously, so a backup is a named point in time in that archive,
-//! stored as an annotation of the instance. It expires with the archive.
+//! stored as an annotation of the instance. The instance keeps the files of that moment until the backup is deleted.
+//!
+//! A city below level 5 keeps no moments, so a backup that was made then expires with the archive.
 
 use std::time::Duration;
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_client::v1;
 use scp_model::{
-    ResourceId, Subject, Timestamp,
+    Level, ResourceId, Subject, Timestamp,
     annotation::AnnotationChange,
-    database::{Database, Engine},
+    database::{BACKUP_RETENTION_MS, Database, Engine},
     resource::Resource,
 };
 use scp_state::State;
@@ -21,8 +23,6 @@ use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, accepted, empt
 
 /// Prefix of the attribute that records a backup; the backup's id follows it.
 const PREFIX: &str = "backup:";
-/// How far back point-in-time recovery reaches.
-const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) fn routes() -> Router<Cloud> {
     Router::new()
@@ -46,8 +46,14 @@ fn recorded(state: &State, instance: &Resource) -> impl Iterator<Item = Backup> 
     texts.filter_map(|(_, text)| serde_json::from_str(text).ok()).collect::<Vec<_>>().into_iter()
 }
 
+fn expires_at(os: &Os, backup: &Backup) -> Option<Timestamp> {
+    let database = os.state.spec_of::<Database>(backup.instance);
+    let is_kept = database.is_some_and(|database| database.kept_moments.contains(&backup.at));
+    (!is_kept).then(|| backup.at.plus_ms(BACKUP_RETENTION_MS))
+}
+
 fn has_expired(os: &Os, backup: &Backup) -> bool {
-    os.cluster().now().since_ms(backup.at) > RETENTION_MS
+    expires_at(os, backup).is_some_and(|end| end < os.cluster().now())
 }
 
 pub(super) fn of(os: &Os, instance: &Resource) -> impl Iterator<Item = Backup> {
@@ -77,17 +83,24 @@ pub(super) fn restorable(os: &Os, id: &str) -> Result<Backup> {
 
 fn view(os: &Os, backup: &Backup) -> Result<Value> {
     let (instance, database) = super::find(os, &backup.instance.to_string())?;
+    let status = match is_archived(os, backup) {
+        // The archive was lost with the instance's servers, and the instance has returned from a backup target.
+        _ if backup.at < database.restored_at => "FAILED",
+        true => "COMPLETED",
+        false => "BUILDING",
+    };
+
     Ok(json!({
         "id": backup.id,
         "name": backup.name,
         "description": backup.description,
         "instance_id": backup.instance.to_string(),
         "project_id": instance.project.map(|it| hex(it.0)),
-        "status": if is_archived(os, backup) { "COMPLETED" } else { "BUILDING" },
-        "datastore": catalog::datastore_of(os, instance, database),
+        "status": status,
+        "datastore": catalog::datastore_at(os, instance, database, backup.at),
         "created": timestamp(backup.at),
         "updated": timestamp(backup.at),
-        "expires": timestamp(backup.at.plus_ms(RETENTION_MS)),
+        "expires": expires_at(os, backup).map(timestamp),
         "parent_id": null,
         "size": null,
         "locationRef": null,
@@ -149,7 +162,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|it| has_expired(&os, it));
     annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
-    change(&mut os, &text, &v1::DatabaseChange { backup_after, ..Default::default() }, annotations).await?;
+    let keep_moment = (os.state.level >= Level::FIFTH).then(|| backup.at.into());
+    change(&mut os, &text, &v1::DatabaseChange { backup_after, keep_moment, ..Default::default() }, annotations).await?;
     // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
     // does next.
     if super::find(&os, &text)?.1.engine == Engine::Mysql {
@@ -160,8 +174,11 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let backup = find(&os, &id)?;
-    let subject = Subject::Resource(find_own(&os, &backup.instance.to_string())?.0.key());
-    os.annotate(subject, AnnotationChange::default().remove_attribute(&format!("{PREFIX}{}", backup.id)))
-        .await?;
+    let instance = backup.instance.to_string();
+    let is_shared = of(&os, find_own(&os, &instance)?.0).any(|other| other.at == backup.at && other.id != backup.id);
+
+    let release_moment = (!is_shared).then(|| backup.at.into());
+    let annotations = AnnotationChange::default().remove_attribute(&format!("{PREFIX}{}", backup.id));
+    change(&mut os, &instance, &v1::DatabaseChange { release_moment, ..Default::default() }, annotations).await?;
     empty(StatusCode::ACCEPTED)
 }

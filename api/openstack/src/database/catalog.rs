@@ -2,7 +2,7 @@
 
 use axum::{Router, routing::get};
 use scp_model::{
-    Subject,
+    Subject, Timestamp,
     database::{Database, Engine},
     flavor::Flavor,
     resource::Resource,
@@ -107,6 +107,19 @@ pub(super) fn datastore_of(os: &Os, resource: &Resource, database: &Database) ->
         "version": major,
         "version_number": running.unwrap_or(major),
         "version_id": id_of(engine, major),
+    })
+}
+
+/// The datastore that an instance had at a time, which differs from the present one after a major upgrade.
+pub(super) fn datastore_at(os: &Os, resource: &Resource, database: &Database, at: Timestamp) -> Value {
+    let Some(former) = database.former_versions.iter().find(|former| at <= former.until) else {
+        return datastore_of(os, resource, database);
+    };
+    json!({
+        "type": datastore_name(database.engine),
+        "version": former.version,
+        "version_number": former.version,
+        "version_id": id_of(database.engine, &former.version),
     })
 }
 

@@ -165,6 +165,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
         ("users", asked.users.len()),
         ("schemas", asked.schemas.len()),
         ("extensions", asked.extensions.len()),
+        ("kept_moments", asked.kept_moments.len()),
     ] {
         if count > NAMES_MAX {
             return Err(Rejection::LimitReached { what: field.into(), limit: NAMES_MAX as u64 });

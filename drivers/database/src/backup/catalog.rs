@@ -11,7 +11,7 @@
 //! ```
 //! Times are milliseconds. Checkpoints and markers start with `done-` because release 0.2 stores no other new names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Timestamp,
@@ -72,6 +72,9 @@ pub(super) struct Catalog {
     pub(super) names: BTreeSet<String>,
 }
 
+/// Moments that stay restorable beyond the retention, each with the period whose files restore it.
+pub(crate) type KeptMoments = BTreeMap<Timestamp, Period>;
+
 /// The plan for restoring a point in time.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan<'a> {
@@ -120,6 +123,17 @@ impl Catalog {
             let is_its_end = |name: &&str| number_of(name) == time_of(full).0 && file_of(name).is_empty();
             Some((full, time_of(self.of_kind("done-").find(is_its_end)?)))
         })
+    }
+
+    /// The last full backup before the start of the retention period.
+    fn base(&self, now: Timestamp) -> Option<&str> {
+        self.fulls().rfind(|(_, done)| now.since_ms(*done) > BACKUP_RETENTION_MS).map(|(full, _)| full)
+    }
+
+    /// The oldest full backup from which the log has to be continuous. Earlier ones serve only [`KeptMoments`].
+    fn oldest_full(&self) -> Option<&str> {
+        let end = self.checkpoints().next_back().map(time_of).unwrap_or_default();
+        self.base(end).or_else(|| self.fulls().next().map(|(full, _)| full))
     }
 
     /// When the newest log was stored.
@@ -177,7 +191,7 @@ impl Catalog {
     /// yet, the first one is assumed to start at log position `start`.
     pub(super) fn unarchived<'a>(&self, logs: &'a [Log], start: u64) -> Vec<&'a Log> {
         let known: BTreeSet<&str> = self.of_kind("log-").map(file_of).collect();
-        let oldest = self.fulls().next().map_or(start, |(full, _)| number_of(full));
+        let oldest = self.oldest_full().map_or(start, number_of);
         let (newest, ranges) = (self.newest_full().map_or(start, number_of), self.ranges());
         let fills_gap = |log: &Log| log.to > oldest && reach(&ranges, log.from.max(oldest)) < log.to;
         let is_needed = |log: &Log| log.from == log.to || log.to > newest || fills_gap(log);
@@ -193,7 +207,7 @@ impl Catalog {
     /// Whether the archive lacks log between these positions. Log before the oldest full backup does not
     /// count, because no restore needs it.
     pub(super) fn has_gap(&self, from: u64, to: u64) -> bool {
-        self.fulls().next().is_some_and(|(oldest, _)| reach(&self.ranges(), from.max(number_of(oldest))) < to)
+        self.oldest_full().is_some_and(|oldest| reach(&self.ranges(), from.max(number_of(oldest))) < to)
     }
 
     /// Whether log is missing between the newest full backup and position `end`, so that new writes cannot
@@ -204,7 +218,7 @@ impl Catalog {
 
     /// The member's log files that would fill a gap in the archive before position `end`.
     pub(super) fn gap_fillers<'a>(&self, logs: &'a [Log], end: u64) -> Vec<&'a Log> {
-        let Some((oldest, _)) = self.fulls().next() else { return Vec::new() };
+        let Some(oldest) = self.oldest_full() else { return Vec::new() };
         let ranges = self.ranges();
         logs.iter().filter(|log| reach(&ranges, log.from.max(number_of(oldest))) < log.to.min(end)).collect()
     }
@@ -275,19 +289,30 @@ impl Catalog {
     }
 
     /// Counts the unexpired files among `names` that this catalog lacks.
-    pub(super) fn count_lacking(&self, names: BTreeSet<String>, now: Timestamp, current: Period) -> usize {
+    pub(super) fn count_lacking(&self, names: BTreeSet<String>, now: Timestamp, current: Period, kept: &KeptMoments) -> usize {
         let all = Self { names: &self.names | &names };
-        let expired = all.expired(now, current);
+        let expired = all.expired(now, current, kept);
         names.into_iter().filter(|it| !self.names.contains(it) && !expired.contains(it.as_str())).count()
     }
 
-    /// The files that no restore within the retention needs. The checkpoints of backup periods before
+    /// The files that restore one moment: the last full backup before it, and the log up to the first checkpoint after it.
+    fn files_of_moment(&self, at: Timestamp) -> Vec<String> {
+        let Some((full, done)) = self.fulls().rfind(|(_, done)| *done <= at) else { return Vec::new() };
+        let reach = self.reach(full);
+        let proof = self.checkpoints().find(|checkpoint| time_of(checkpoint) >= at && number_of(checkpoint) <= reach);
+
+        let logs = self.logs_between(number_of(full), proof.map_or(reach, number_of));
+        let files = logs.into_iter().chain(proof).chain([full]).map(str::to_owned);
+        files.chain([name("done", done, time_of(full).0)]).collect()
+    }
+
+    /// The files that neither a restore within the retention nor a kept moment needs. The checkpoints of backup periods before
     /// `current` are kept, because they show that the log is complete up to each period's end.
-    pub(super) fn expired(&self, now: Timestamp, current: Period) -> BTreeSet<&str> {
+    pub(super) fn expired(&self, now: Timestamp, current: Period, kept: &KeptMoments) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
         // To cover the whole retention period, keep the last full backup before its start, and all logs
         // since.
-        if let Some((base, _)) = self.fulls().rfind(|(_, done)| now.since_ms(*done) > BACKUP_RETENTION_MS) {
+        if let Some(base) = self.base(now) {
             let is_old = |name: &&str| time_of(name).plus_ms(CLOCKS_MS) < time_of(base);
             expired.extend(self.names.iter().map(String::as_str).filter(is_old));
         }
@@ -300,6 +325,12 @@ impl Catalog {
             let is_same_hour = time_of(pair[0]).0 / HOUR_MS == time_of(pair[1]).0 / HOUR_MS;
             if is_same_hour && reach(&ranges, number_of(pair[0])) >= number_of(pair[1]) {
                 expired.insert(pair[0]);
+            }
+        }
+
+        for (at, period) in kept {
+            for file in self.clone().within(*period).files_of_moment(*at) {
+                expired.remove(file.as_str());
             }
         }
         expired
@@ -425,9 +456,9 @@ pub(super) mod tests {
             ([full(10, 5), log(12, 5, 8)].concat(), [full(DAY, 8), log(DAY + 5, 8, 9)].concat());
         let broken_off = vec![name("full", minute(2 * DAY), 9)];
         let all = catalog(&[old.clone(), newest, broken_off]);
-        assert!(all.expired(minute(8 * DAY), Period::default()).is_empty());
+        assert!(all.expired(minute(8 * DAY), Period::default(), &KeptMoments::new()).is_empty());
         assert_eq!(
-            all.expired(minute(400 * DAY), Period::default()),
+            all.expired(minute(400 * DAY), Period::default(), &KeptMoments::new()),
             old.iter().map(String::as_str).collect()
         );
     }
@@ -445,7 +476,7 @@ pub(super) mod tests {
             Err(Refusal::TooEarly { first: minute(8) })
         );
         assert_eq!(
-            all.expired(minute(10), current).into_iter().map(time_of).collect::<Vec<_>>(),
+            all.expired(minute(10), current, &KeptMoments::new()).into_iter().map(time_of).collect::<Vec<_>>(),
             [minute(6)]
         );
     }
@@ -456,16 +487,34 @@ pub(super) mod tests {
             [(1, 5), (2, 6), (3, 9), (4, 9), (61, 9)].map(|(at, number)| checkpoint(at, number)).concat();
         let all = catalog(&[full(0, 5), log(2, 5, 6), log(3, 8, 9), marks]);
         assert_eq!(
-            all.expired(minute(62), Period::default()).into_iter().map(time_of).collect::<Vec<_>>(),
+            all.expired(minute(62), Period::default(), &KeptMoments::new()).into_iter().map(time_of).collect::<Vec<_>>(),
             [minute(1), minute(3)]
         );
+    }
+
+    #[test]
+    fn a_kept_moment_stays_restorable_and_the_log_after_it_is_no_gap() {
+        let needed = [full(10, 5), log(12, 5, 8), log(21, 8, 9), checkpoint(21, 9)].concat();
+        let others = [checkpoint(12, 8), log(30, 9, 12), checkpoint(30, 12), full(DAY, 12), log(DAY + 5, 12, 20)].concat();
+        let recent = [full(2 * DAY, 20), log(2 * DAY + 5, 20, 22), checkpoint(400 * DAY, 22)].concat();
+        let all = catalog(&[needed.clone(), others, recent.clone()]);
+        let kept = KeptMoments::from([(minute(20), Period::default())]);
+
+        let expired = all.expired(minute(400 * DAY), Period::default(), &kept);
+        let left = Catalog { names: all.names.iter().filter(|name| !expired.contains(name.as_str())).cloned().collect() };
+        assert_eq!(left.names, catalog(&[needed, recent]).names);
+        assert_eq!(planned(&left, Some(20)), Ok((vec![5, 8, 9], Some(9))));
+        assert!(planned(&left, Some(25)).is_err() && !left.has_gap(0, 22));
+
+        assert!(left.expired(minute(401 * DAY), Period::default(), &kept).is_empty());
+        assert_eq!(left.expired(minute(401 * DAY), Period::default(), &KeptMoments::new()).len(), 5);
     }
 
     #[test]
     fn a_new_holder_lacks_the_history_until_that_has_expired() {
         let lacking = |now| {
             let old = catalog(&[full(10, 5), log(12, 5, 8), full(DAY, 8)]);
-            catalog(&[full(DAY, 8)]).count_lacking(old.names, minute(now), Period::default())
+            catalog(&[full(DAY, 8)]).count_lacking(old.names, minute(now), Period::default(), &KeptMoments::new())
         };
         assert_eq!([2 * DAY, 9 * DAY].map(lacking), [3, 0]);
     }

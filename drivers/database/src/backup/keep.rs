@@ -39,6 +39,7 @@ pub(crate) struct BackupSpec {
     pub(crate) members: BTreeMap<NodeId, bool>,
     /// The last full backup must be newer than this time.
     pub(crate) full_after: Timestamp,
+    pub(crate) kept_moments: super::catalog::KeptMoments,
     pub(crate) rehearsal: Option<Rehearsal>,
 }
 

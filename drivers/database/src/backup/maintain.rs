@@ -120,7 +120,8 @@ impl Keeping {
             others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
         }
         let catalog = union(holders.iter().chain(&others));
-        let (expired, mut outcome) = (catalog.expired(now(), self.site.period), Ok(()));
+        let expired = catalog.expired(now(), self.site.period, &self.wanted.borrow().kept_moments);
+        let mut outcome = Ok(());
         let mut failed = BTreeSet::new();
         for Transfer { name, from, to } in transfers(&holders, &others, &expired) {
             if !failed.contains(&(from.node, to.node))

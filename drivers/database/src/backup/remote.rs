@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::{join_all, try_join_all};
 use scp_host::program::{self, Limit};
-use scp_model::{Digest, NodeId, ResourceId, database::upgrade::Period, endpoint::NodeAddress};
+use scp_model::{Digest, NodeId, ResourceId, database::Database, endpoint::NodeAddress};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -218,7 +218,7 @@ impl Vaults {
         &self,
         node: NodeId,
         id: ResourceId,
-        period: Period,
+        spec: &Database,
     ) -> io::Result<usize> {
         let mut others = self.nodes.borrow().up.clone();
         let index = others.iter().position(|it| it.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
@@ -226,7 +226,7 @@ impl Vaults {
         // reach the other backup server.
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
         let listed = join_all(others.into_iter().map(|it| timeout(HINTED_WITHIN, self.list(it, id)))).await;
-        Ok(union(listed.iter().flatten().flatten()).count_lacking(own.names, now(), period))
+        Ok(union(listed.iter().flatten().flatten()).count_lacking(own.names, now(), spec.period(), &spec.moments_to_keep()))
     }
 
     pub(super) async fn put(

@@ -131,6 +131,7 @@ impl Adapter<'_> {
             }
             SavedSpec::Resource(Spec::Database(database)) => {
                 database.outside = None;
+                database.kept_moments.clear();
                 database.addresses.retain(|_| !self.shares_networks());
                 database.members = if self.is_proof() { 1 } else { database.members };
                 self.say(format!(

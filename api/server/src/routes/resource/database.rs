@@ -214,6 +214,7 @@ impl Served for Database {
                 checked_at: Some(status.backup.checked_at).filter(|at| at.0 > 0).map(Into::into),
                 aside: status.backup.aside.iter().map(aside).collect(),
                 size_mib: status.backup.size_mib,
+                kept_moments: self.kept_moments.iter().copied().map(v1::Time).collect(),
             }),
             locale: self.locale.clone(),
             default_locale: self.defaults.locale.clone(),
@@ -240,6 +241,8 @@ impl Served for Database {
         users::change(&mut changed, body, invalid)?;
         settings::change(look.state, &mut changed, body, invalid);
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
+        changed.kept_moments.extend(body.keep_moment.map(|at| at.0));
+        changed.kept_moments.retain(|at| body.release_moment.is_none_or(|released| released.0 != *at));
         changed.restarts += u64::from(body.restart == Some(true));
         if body.encrypt && !self.encryption.is_on() {
             changed.encryption = Encryption::Converted;
@@ -344,6 +347,7 @@ impl Made for Database {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
+            kept_moments: BTreeSet::new(),
             defaults: settings::defaults(look.state, engine, source),
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
             settings: source.map(|source| settings::of_copy(look.state, source)).unwrap_or_default(),

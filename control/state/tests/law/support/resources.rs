@@ -214,6 +214,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         defaults: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
+        kept_moments: line.number("kept").map(scp_model::Timestamp).into_iter().collect(),
         ..Database::new(engine(line), members, resources, secret)
     }
 }

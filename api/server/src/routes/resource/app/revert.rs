@@ -172,6 +172,7 @@ impl Plan {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
+            kept_moments: Default::default(),
             encryption: if encryption == Encryption::Off { encryption } else { Encryption::FromCreation },
             ..source.clone()
         };

@@ -25,8 +25,8 @@ pub type Extents = BoxStream<'static, io::Result<(u64, Bytes)>>;
 
 #[async_trait]
 pub trait Restores: std::fmt::Debug + Send + Sync + 'static {
-    /// Starts restic for a repository. It runs until the reader, and all backups and streams opened from it,
-    /// are dropped.
+    /// Returns a reader of a repository. It starts restic, which runs until the reader, and all backups and
+    /// streams opened from it, are dropped.
     async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>>;
     /// Streams a volume's data from a backup generation in a partner city's vault, starting at `cursor`.
     async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents>;

@@ -107,7 +107,7 @@ async fn namesakes_are_listed_apart_and_neither_is_chosen_silently() {
         let item = Subject::Resource(ResourceKey { kind: Kind::Volume, id: id.parse().expect("an id") });
         let (state, node) = (city.cluster.snapshot(), city.cluster.node);
         let backup = state.describe_backup(item, state.time).expect("the volume exists");
-        let entry = CatalogEntry { snapshot: Digest([number; 32]), backup, added_bytes: 0 };
+        let entry = CatalogEntry { snapshot: Digest([number; 32]), backup, added_bytes: 0, directory: None };
         let report = TargetReport::Repository(Some(DEFAULT), RepositoryReport::Adopted(vec![entry]));
         let report = ReportTarget { node, target: name("nas"), identity: "/mnt/usb".into(), report };
         city.cluster

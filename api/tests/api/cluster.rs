@@ -27,7 +27,10 @@ use scp_api::{
     probe::{Outcome, Target},
     requests::{NodeRequest, Request},
     server::FromCity,
-    vault::{VaultReply, VaultRequest, repository::RepositoryReply},
+    vault::{
+        VaultReply, VaultRequest,
+        repository::{RepositoryReply, RepositoryRequest},
+    },
 };
 use scp_model::{
     Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceKey,
@@ -343,6 +346,11 @@ impl Nodes for TestCluster {
                 it.reply(&rows)
             }
             NodeRequest::GetReadings(it) => it.reply(&crate::history::readings(node)),
+            NodeRequest::UseHostedVault(it)
+                if matches!(it.request, VaultRequest::Repository(RepositoryRequest::ListDirectories)) =>
+            {
+                it.reply(&Ok(VaultReply::Repository(RepositoryReply::Directories(Vec::new()))))
+            }
             NodeRequest::UseHostedVault(it) if matches!(it.request, VaultRequest::Repository(_)) => {
                 it.reply(&Ok(VaultReply::Repository(RepositoryReply::Page { files: Vec::new(), next: None })))
             }

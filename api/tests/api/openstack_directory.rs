@@ -179,7 +179,10 @@ async fn only_administrators_read_a_blob_and_an_ec2_credential_verifies_signatur
         verify(version_2.0, version_2.1).await.expect(401);
         assert_eq!(send(&admin, Method::GET, &path).await.expect(200)["credential"]["suspended"], true);
 
-        admin.patch(&format!("/identity/v3/{path}"), json!({ "credential": { "type": "ec2" } })).await.expect(200);
+        admin
+            .patch(&format!("/identity/v3/{path}"), json!({ "credential": { "type": "ec2" } }))
+            .await
+            .expect(200);
         verify(version_2.0, version_2.1).await.expect(200);
     }
 

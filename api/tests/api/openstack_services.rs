@@ -128,7 +128,9 @@ async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_is_deleted
     city.cluster.advance_ms(400 * 24 * 3_600_000);
     let os = city.openstack("member").await;
     let path = trove(&format!("/backups/{}", backup["id"].as_str().unwrap()));
-    let kept_moments = || city.cluster.snapshot().spec_of::<scp_model::database::Database>(key).unwrap().kept_moments.clone();
+    let kept_moments = || {
+        city.cluster.snapshot().spec_of::<scp_model::database::Database>(key).unwrap().kept_moments.clone()
+    };
     let shown = os.get(&path).await.expect(200)["backup"].take();
     assert_eq!(json!([shown["status"], shown["expires"]]), json!(["COMPLETED", null]));
     assert_eq!(Vec::from_iter(kept_moments()), [at]);

@@ -47,7 +47,7 @@ pub enum Command {
     Enable,
     /// Check that a recovery code is the city's; the code does not leave this machine
     CheckCode(Code),
-    /// Replace a recovery code that is lost or disclosed; new data gets new keys, and backups need a new target
+    /// Replace a recovery code that is lost or disclosed; new data and new backups get new keys
     ReplaceCode {
         /// Do not ask
         #[arg(long, short)]
@@ -172,7 +172,7 @@ async fn enable(app: &App) -> Result<()> {
     set_code(app, current.pending_recovery_key).await
 }
 
-/// Prints which data the previous recovery code can still decrypt, and which backups have stopped.
+/// Prints which data the previous recovery code can still decrypt, and how the backups continue.
 async fn report_old_keys(app: &App) -> Result<()> {
     let client = app.client().await?;
     let can_rotate = client.status().await?.level >= scp_model::Level::FOURTH.0;
@@ -187,8 +187,15 @@ async fn report_old_keys(app: &App) -> Result<()> {
     for step in steps.iter().filter(|it| it.code.starts_with("old_key_")) {
         app.out.talk(format!("- {}\n  {}", step.what, step.remedy));
     }
-    for hold in client.list_backup_targets().await?.items.into_iter().filter_map(|it| it.hold) {
-        app.out.talk(format!("warning: {hold}"));
+    for target in client.list_backup_targets().await?.items {
+        let name = target.name;
+        app.out.talk(match target.hold {
+            Some(hold) => format!("warning: {hold}"),
+            None => format!(
+                "Backups to {name} continue with a new key, and the next run sends everything again. Store their new password: \
+                 scpctl backup target password {name}"
+            ),
+        });
     }
     app.out.talk(
         "Keep the old code as long as the earlier backups: only it rebuilds the city as it was before now.",
@@ -222,7 +229,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             if !current.enabled {
                 return enable(app).await;
             }
-            terminal::confirm("Replace the recovery code, and stop the backups to existing targets?", *yes)?;
+            terminal::confirm("Replace the recovery code, and the passwords of the backup targets?", *yes)?;
             set_code(app, current.pending_recovery_key.or(current.recovery_key)).await?;
             report_old_keys(app).await.map_err(|error| {
                 error.remedy("the new code is in force; see what remains to do: scpctl encryption exposure")

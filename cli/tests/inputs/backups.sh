@@ -16,6 +16,15 @@ release_nas() { signal KILL hung.pid && umount --lazy --no-canonicalize /run/nas
 holds() { local all && all=$(scpctl "${@:2}" --output json) && echo "$all" && jq -en "input | $1" <<<"$all"; }
 warns_of() { scpctl status --output json | jq -en --arg code "$1" 'input | any(.warnings[]; .code == $code)'; }
 
+# key_directory: where nas gets new backups after a replacement of the recovery code.
+key_directory() { scpctl backup target show nas --output json | jq -er '"/run/nas/" + .directory'; }
+# old_files: the snapshots and the data in the repositories of the first key.
+old_files() { find nas/city nas/projects -type f \( -path '*/snapshots/*' -o -path '*/data/*' \) | sort; }
+# replace_code: writes the new code to code.txt, and waits until it opens the target.
+replace_code() {
+    scpctl encryption replace-code --yes | recovery_code >code.txt && eventually eval 'ls "$(key_directory)"/city/snapshots/*'
+}
+
 # Like hurry_backups. While the file `reads` exists, each `restic backup` also appends the bytes that it has read.
 count_reads() {
     hurry_backups && cat >bin/restic <<END && chmod +x bin/restic
@@ -78,7 +87,7 @@ recipe() {
 # rescue DIRECTORY KIND NAME SCRIPT: selects that object's backup as the manual does, and runs the script in a new directory.
 rescue() {
     local start && start=$(recipe passwords.json 'SNAPSHOT=') && mkdir "$1" && cp password.txt "$1" &&
-        env -C "$1" TARGET=/run/nas PROJECT=default KIND="$2" NAME="$3" bash -euo pipefail -c "$start"$'\n'"$4"
+        env -C "$1" TARGET="${TARGET:-/run/nas}" PROJECT=default KIND="$2" NAME="$3" bash -euo pipefail -c "$start"$'\n'"$4"
 }
 # rescue_database NAME MOMENT SCRIPT: fetches its files, and runs the script as nobody.
 rescue_database() {
@@ -92,7 +101,7 @@ rescue_database() {
 # so restic cuts the volume and its image into the same blobs, and the volume needs them all.
 new_pack() {
     { touch "$1.mark" && random_volume "$1" 3 && scpctl backup target run nas --wait && eventually is_restic_idle; } >&2 &&
-        find nas/projects/*/data -type f -newer "$1.mark" -size +3M -printf '%s %p\n' | sort -n | head -1 | cut -d' ' -f2 | grep .
+        find nas/key-*/projects/*/data -type f -newer "$1.mark" -size +3M -printf '%s %p\n' | sort -n | head -1 | cut -d' ' -f2 | grep .
 }
 flip_pack() { dd if="$1" bs=1 skip=2M count=1 status=none | LC_ALL=C tr '\0-\377' '\1-\377\0' | dd of="$1" bs=1 seek=2M conv=notrunc status=none; }
 meets_damage() {
@@ -102,4 +111,15 @@ meets_damage() {
 # The warning stays if the pack also held the manifest of an older backup.
 heals() {
     scpctl backup target run nas --wait && scpctl restore volume "$1" --as "$1-healed" && soon exports "$1-healed" "$1.raw"
+}
+
+# change_moment DATABASE keep|release: the time in kept.moment.
+change_moment() {
+    curl -sf -o /dev/null --unix-socket /run/scp/scpd.sock -X PATCH --json "{\"$2_moment\": \"$(cat kept.moment)\"}" \
+        "http://localhost/v1/databases/$(id_of "$1")"
+}
+# days_later DAYS: restarts scpd with its clock ahead.
+days_later() {
+    gcc -shared -fPIC -DSINCE="$(date +%s)L" -DAHEAD=$(($1 * 86400)) -o clock.so "$HERE/../../../tools/acceptance/src/demo/disaster/clock.c" &&
+        kill_scpd /var/lib/scp && LD_PRELOAD=$PWD/clock.so boot
 }

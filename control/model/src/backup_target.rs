@@ -3,6 +3,9 @@
 //! A target holds one repository for each project and one for the city. An *item* is what one snapshot saves: a VM, a volume or
 //! share, a database, a project's settings and images, or the city's state. A *turn* is a time from which every item needs a new
 //! backup: a scheduled time, or that of a request.
+//!
+//! restic cannot change a repository's master key. Each replacement of the recovery code therefore adds a [`KeyDirectory`] with new
+//! restic repositories. The state treats all of a project's restic repositories in a target as one, with one catalog.
 
 mod catalog;
 mod commands;
@@ -60,8 +63,8 @@ pub struct TargetAccess {
     /// point, and from another target at the same URL.
     pub identity: String,
     pub protection: TargetProtection,
-    /// The [key rotation](crate::keys) from which the target's repository passwords are derived. It stays
-    /// fixed, because restic cannot change a repository's master key.
+    /// The [key rotation](crate::keys) from which the passwords of the repositories at the target's top are
+    /// derived. Each later rotation has a [`KeyDirectory`].
     pub rotation: u64,
 }
 
@@ -87,8 +90,8 @@ pub struct TargetSettings {
     pub retention: BackupRetention,
     /// While paused, the city reads the target but writes nothing to it.
     pub is_paused: bool,
-    /// Whether backups to this target continue although a previous recovery code can decrypt them. Reset
-    /// whenever the recovery code is replaced.
+    /// Whether backups to this target continue although a previous recovery code can decrypt them. Only
+    /// release 0.4 sets it, and it has no effect from level 5 on.
     pub accepts_old_key: bool,
 }
 
@@ -125,6 +128,11 @@ pub fn minute_of_week(at: Timestamp) -> u16 {
 }
 
 impl BackupTarget {
+    /// The key rotation from which the passwords of a directory's repositories are derived.
+    pub fn rotation_in(&self, directory: Option<KeyDirectory>) -> u64 {
+        directory.map_or(self.access.rotation, |directory| directory.rotation)
+    }
+
     pub fn turn(&self, now: Timestamp) -> Timestamp {
         self.settings.scheduled_turn(now).max(self.requested_at)
     }

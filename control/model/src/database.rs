@@ -339,7 +339,8 @@ impl Database {
     /// Each of the [kept moments](Self::kept_moments) with the period whose backups restore it.
     pub fn moments_to_keep(&self) -> BTreeMap<Timestamp, Period> {
         let periods = self.periods();
-        let period_of = |at: Timestamp| periods.iter().map(|(_, period)| *period).find(|period| period.contains(at));
+        let period_of =
+            |at: Timestamp| periods.iter().map(|(_, period)| *period).find(|period| period.contains(at));
         self.kept_moments.iter().filter_map(|at| Some((*at, period_of(*at)?))).collect()
     }
 

@@ -86,6 +86,7 @@ pub struct CityKeys {
     /// Keys of the projects that have, or had, encrypted data.
     pub projects: BTreeMap<ProjectId, ProjectKey>,
     /// When each key rotation (replacement of the recovery code) took place, by the generation of its secret.
+    /// The times never change, because backup targets have them in the names of directories.
     pub rotations: BTreeMap<u64, Timestamp>,
     /// The objects that still use a key from before a key rotation, each with the number of the rotation that its key
     /// belongs to. Entries never change, and remain after an object's deletion because its files may still be read.

@@ -22,9 +22,10 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use scp_model::{
-    Digest, Kind, Name, NodeId, ProjectId, Subject, Timestamp,
+    Digest, Kind, Level, Name, NodeId, ProjectId, Subject, Timestamp,
     backup_target::{
-        BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus, TargetLocation,
+        BackupTarget, CatalogEntry, CityLineage, KeyDirectory, RepositoryKey, RepositoryStatus, SavedStatus,
+        TargetLocation,
     },
     image::Image,
     message::{self, Message},
@@ -61,6 +62,10 @@ impl Repository {
     /// Whether the state knows the snapshot. An unknown snapshot may be added to the catalog.
     pub fn knows(&self, snapshot: &Digest) -> bool {
         self.catalog.contains_key(snapshot) || self.expired.contains(snapshot)
+    }
+
+    pub fn has_backups_in(&self, directory: Option<KeyDirectory>) -> bool {
+        self.catalog.values().any(|entry| entry.directory == directory)
     }
 
     pub fn is_broken(&self, snapshot: &Digest) -> bool {
@@ -200,12 +205,36 @@ impl State {
         }
     }
 
-    /// Why a target gets no new backups: it still uses a key from before the last key rotation. Its restores,
-    /// checks and deletions continue.
+    /// The directories in which a target can have repositories, oldest first. The first is `None`, the target's top.
+    pub fn key_directories(&self, target: &Name) -> Vec<Option<KeyDirectory>> {
+        let first = self.backups.targets.get(target).map_or(u64::MAX, |known| known.access.rotation);
+        let rotations = self.keys.rotations.iter().filter(|(rotation, _)| **rotation > first);
+        let later = rotations.map(|(&rotation, &since)| Some(KeyDirectory { since, rotation }));
+        std::iter::once(None).chain(later).collect()
+    }
+
+    /// The directory of a target that receives new backups.
+    pub fn sending_directory(&self, target: &Name) -> Option<KeyDirectory> {
+        if self.level < Level::FIFTH {
+            return None;
+        }
+        self.key_directories(target).pop().flatten()
+    }
+
+    /// Whether a replaced recovery code opens some of a target's backups.
+    pub fn has_backups_with_old_key(&self, target: &Name) -> bool {
+        let Some(known) = self.backups.targets.get(target) else { return false };
+        let repositories = self.backups.repositories.iter().filter(|(key, _)| key.target == *target);
+        let mut entries = repositories.flat_map(|(_, repository)| repository.catalog.values());
+        entries.any(|entry| known.rotation_in(entry.directory) < self.keys.rotation())
+    }
+
+    /// Why a target gets no new backups: its key is from before the last key rotation, and a server may run release
+    /// 0.4, which knows no [`KeyDirectory`]. Its restores, checks and deletions continue.
     pub fn old_key_hold(&self, target: &Name) -> Option<Message> {
         let known = self.backups.targets.get(target)?;
-        (known.access.rotation < self.keys.rotation() && !known.settings.accepts_old_key)
-            .then(|| message::target_has_old_key(target))
+        let has_old_key = self.level < Level::FIFTH && known.access.rotation < self.keys.rotation();
+        (has_old_key && !known.settings.accepts_old_key).then(|| message::target_has_old_key(target))
     }
 
     /// Why a backup run cannot take place in a target.

@@ -10,7 +10,7 @@
 //!
 //! A VM's disk that was never placed on a server is not among the manifest's volumes: it equals its image, or is empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use scp_backup::engine::{Manifest, Snapshot};
@@ -58,7 +58,11 @@ pub struct SavedDatabase {
 pub struct ProjectPassword {
     pub id: ProjectId,
     pub name: Name,
-    pub password: String,
+    /// The password of the project's repository beside this city's repository; `None` if it cannot have one there.
+    pub password: Option<String>,
+    /// The passwords of its repositories with earlier keys, by the name of their directory. The target's top has the empty name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier: BTreeMap<String, String>,
     /// Approvers of the project's own two-person rule.
     pub approvers: Option<BTreeSet<UserId>>,
 }

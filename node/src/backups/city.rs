@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use scp_backup::engine::{ByteStream, Error};
@@ -21,7 +21,7 @@ use super::{
     Backups,
     about::{AUDIT, PASSWORDS, ProjectPassword, STATE, image_path},
     connect::OpenRepository,
-    rebuild::store_recovery_key,
+    rebuild::{directory_name, store_recovery_key},
     run::Saver,
 };
 use crate::audit::backup::AuditFile;
@@ -50,7 +50,9 @@ impl Saver<'_> {
     pub(super) async fn save_city(&self) -> Result<()> {
         let (open, backups) = (self.job.open().await?, &self.job.backups);
         let state = backups.state();
-        let stored = store_recovery_key(backups, &self.job.key.target, &open.target, &state);
+        ensure!(self.job.target.has_current_key(&state), "the recovery code was replaced meanwhile");
+
+        let stored = store_recovery_key(backups, &self.job.key, &open.target, &state);
         open.connection.run(stored.map(Ok)).await??;
         let (node, saved, key) = (backups.clone(), state.clone(), self.job.key.clone());
         let mut contents = spawn_blocking(move || city_contents(&node, &saved, &key)).await??;
@@ -145,21 +147,32 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
 fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
     let mut names = saved.deleted_projects_with_backups();
     names.extend(saved.tenancy.projects.values().map(|it| (it.id, it.name.clone())));
-    let mut passwords = Vec::new();
-    let rotation = saved.backups.targets.get(&key.target).context("the target was removed")?.access.rotation;
+    let target = saved.backups.targets.get(&key.target).context("the target was removed")?;
+    let sending = saved.sending_directory(&key.target);
+    let directories = if sending.is_some() { saved.key_directories(&key.target) } else { vec![None] };
+
+    let mut projects = Vec::new();
     for (id, name) in names {
         let key = RepositoryKey { target: key.target.clone(), project: Some(id) };
-        let approvers = saved.tenancy.approvers.get(&Some(id)).cloned();
-        if let Some(password) = backups.discovered_password(saved, &key)? {
-            passwords.push(ProjectPassword { id, name, password, approvers });
-        } else if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
-            passwords.push(ProjectPassword {
-                id,
-                name,
-                password: backups.keyring().repository_password(Some(id), rotation)?,
-                approvers,
-            });
+        let mut passwords = backups.discovered_passwords(saved, &key)?;
+        if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
+            for directory in &directories {
+                let derived =
+                    backups.keyring().repository_password(Some(id), target.rotation_in(*directory))?;
+                passwords.entry(*directory).or_insert(derived);
+            }
         }
+        if passwords.is_empty() {
+            continue;
+        }
+
+        let password = passwords.remove(&sending);
+        let earlier = passwords
+            .into_iter()
+            .map(|(directory, password)| (directory_name(directory), password))
+            .collect();
+        let approvers = saved.tenancy.approvers.get(&Some(id)).cloned();
+        projects.push(ProjectPassword { id, name, password, earlier, approvers });
     }
-    Ok(serde_json::to_vec_pretty(&passwords)?)
+    Ok(serde_json::to_vec_pretty(&projects)?)
 }

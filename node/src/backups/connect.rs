@@ -1,11 +1,11 @@
 //! Opens targets and their repositories at all kinds of location. Nothing here contacts the target.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::{Context, Result, anyhow};
 use futures::{FutureExt, future::BoxFuture};
 use scp_backup::{
-    engine::{self, Access, Error, Repository, Target, Workspace},
+    engine::{self, Access, Backup, Error, Reader, Repository, Target, Workspace},
     partner::PartnerStorage,
     rest::{Relay, RepositoryName, Storage, View},
     s3::Bucket,
@@ -13,11 +13,12 @@ use scp_backup::{
 use scp_model::{
     Actor, Command, Digest, Name, ProjectId,
     backup_target::{
-        ReportTarget, RepositoryKey, RepositoryReport, TargetAccess, TargetCredentials, TargetLocation,
-        TargetReport,
+        KeyDirectory, ReportTarget, RepositoryKey, RepositoryReport, TargetAccess, TargetCredentials,
+        TargetLocation, TargetReport,
     },
     message, secret,
 };
+use tokio::sync::Mutex;
 
 use super::Backups;
 use crate::{encryption::await_project_key, secrets};
@@ -48,8 +49,39 @@ pub struct OpenRepository {
     pub repository: Repository,
 }
 
-pub fn repository_name(project: Option<ProjectId>) -> RepositoryName {
-    project.map_or(RepositoryName::City, RepositoryName::Project)
+/// Reads the backups of a project, or of the city, for a restore. It starts one restic for each key directory that it needs.
+pub struct Readers {
+    /// Records unreadable data as damage, which starts a repair.
+    pub connection: Connection,
+    target: Target,
+    backups: Backups,
+    key: RepositoryKey,
+    started: Mutex<BTreeMap<Option<KeyDirectory>, Reader>>,
+}
+
+impl Readers {
+    pub async fn open(&self, snapshot: Digest) -> Result<Backup> {
+        let state = self.backups.state();
+        let entry = state.backups.repositories.get(&self.key).and_then(|known| known.catalog.get(&snapshot));
+        // A snapshot that has just entered or left the catalog is most likely among the newest.
+        let directory =
+            entry.map_or_else(|| state.sending_directory(&self.key.target), |entry| entry.directory);
+
+        let reader = self.reader(directory).await?;
+        Ok(self.connection.run(reader.open(snapshot)).await?)
+    }
+
+    async fn reader(&self, directory: Option<KeyDirectory>) -> Result<Reader> {
+        let mut started = self.started.lock().await;
+        if let Some(reader) = started.get(&directory) {
+            return Ok(reader.clone());
+        }
+
+        let repository = self.backups.repository(&self.target, &self.key, directory).await?;
+        let reader = self.connection.run(repository.reader()).await?;
+        started.insert(directory, reader.clone());
+        Ok(reader)
+    }
 }
 
 impl Connection {
@@ -113,15 +145,14 @@ impl Connection {
 
 impl Backups {
     /// Opens a repository for reading or maintenance. Wrap each restic call in [`Connection::run`].
-    pub async fn open(&self, key: &RepositoryKey) -> Result<OpenRepository> {
-        self.open_repository(key, None).await
+    pub async fn open(&self, key: &RepositoryKey, directory: Option<KeyDirectory>) -> Result<OpenRepository> {
+        self.open_repository(key, directory, None).await
     }
 
-    /// Opens a repository for a restore: unreadable data is recorded as damage, which starts a repair.
-    pub async fn open_to_restore(&self, key: &RepositoryKey) -> Result<OpenRepository> {
-        let mut open = self.open(key).await?;
-        open.connection.watched = Some(Arc::new((self.clone(), key.clone())));
-        Ok(open)
+    pub async fn open_to_restore(&self, key: &RepositoryKey) -> Result<Readers> {
+        let (mut connection, target) = self.connect(&key.target).await?;
+        connection.watched = Some(Arc::new((self.clone(), key.clone())));
+        Ok(Readers { connection, target, backups: self.clone(), key: key.clone(), started: Mutex::default() })
     }
 
     async fn report_damage(&self, key: &RepositoryKey, why: String) -> Result<()> {
@@ -135,19 +166,37 @@ impl Backups {
 
     /// Opens a repository for new backups. Each piece of data that is sent to a partner city is checked
     /// against the data residency rules.
-    pub async fn open_to_send(&self, key: &RepositoryKey) -> Result<OpenRepository> {
-        self.open_repository(key, Some(key.clone())).await
+    pub async fn open_to_send(
+        &self,
+        key: &RepositoryKey,
+        directory: Option<KeyDirectory>,
+    ) -> Result<OpenRepository> {
+        self.open_repository(key, directory, Some(key.clone())).await
     }
 
     pub async fn connect(&self, target: &Name) -> Result<(Connection, Target)> {
         self.connect_target(target, None).await
     }
 
-    /// Returns the password of a project's repository in a target, or of the city's.
-    pub async fn password(&self, target: &Name, project: Option<ProjectId>) -> Result<String> {
-        let rotation = self.state().backups.targets.get(target).map(|it| it.access.rotation);
-        let rotation = rotation.with_context(|| message::unknown_target(target).english())?;
-        self.password_in(rotation, project).await
+    /// Returns the password of the city's repository that receives a target's new backups.
+    pub async fn current_password(&self, target: &Name) -> Result<String> {
+        let directory = self.state().sending_directory(target);
+        self.password(&RepositoryKey { target: target.clone(), project: None }, directory).await
+    }
+
+    pub(super) async fn password(
+        &self,
+        key: &RepositoryKey,
+        directory: Option<KeyDirectory>,
+    ) -> Result<String> {
+        let state = self.state();
+        if let Some(discovered) = self.discovered_passwords(&state, key)?.remove(&directory) {
+            return Ok(discovered);
+        }
+
+        let target = state.backups.targets.get(&key.target);
+        let target = target.with_context(|| message::unknown_target(&key.target).english())?;
+        self.password_in(target.rotation_in(directory), key.project).await
     }
 
     /// Waits briefly for a project's key, or the city's.
@@ -167,19 +216,22 @@ impl Backups {
     async fn open_repository(
         &self,
         key: &RepositoryKey,
+        directory: Option<KeyDirectory>,
         sends_to: Option<RepositoryKey>,
     ) -> Result<OpenRepository> {
-        let discovered = self.discovered_password(&self.state(), key)?;
-        let password = match discovered {
-            Some(password) => password,
-            None => self.password(&key.target, key.project).await?,
-        };
         let (connection, target) = self.connect_target(&key.target, sends_to).await?;
-        let repository = match key.project {
-            Some(project) => target.project(project, &password),
-            None => target.city(&password),
-        };
+        let repository = self.repository(&target, key, directory).await?;
         Ok(OpenRepository { connection, target, repository })
+    }
+
+    async fn repository(
+        &self,
+        target: &Target,
+        key: &RepositoryKey,
+        directory: Option<KeyDirectory>,
+    ) -> Result<Repository> {
+        let password = self.password(key, directory).await?;
+        Ok(target.repository(RepositoryName::new(directory, key.project), &password))
     }
 
     /// Connects to the target called `name`. Its [`Target::id`] is parsed from the `identity` that the state stores.

@@ -37,7 +37,16 @@ impl Job {
             return Ok(());
         }
         Box::pin(self.take_over()).await?;
-        let open = self.open().await?;
+
+        let mut skipped = Vec::new();
+        for open in self.open_all().await? {
+            skipped.extend(Box::pin(self.compare(&open)).await?);
+        }
+        self.report_skipped(&skipped).await
+    }
+
+    /// Compares the catalog with one restic repository. Returns the unknown snapshots that are too damaged to be adopted.
+    async fn compare(&self, open: &OpenRepository) -> Result<Vec<Snapshot>> {
         // Read the state before listing the snapshots, so that a backup made in between is not taken to be
         // missing.
         let state = self.backups.state();
@@ -53,10 +62,14 @@ impl Job {
             }
             all => all?.iter().map(|it| it.id).collect(),
         };
-        let gone: Vec<Digest> = known.catalog.keys().copied().filter(|it| !present.contains(it)).collect();
+
+        let expected =
+            known.catalog.values().filter(|entry| entry.directory == open.repository.name().directory());
+        let gone: Vec<Digest> =
+            expected.map(|entry| entry.snapshot).filter(|id| !present.contains(id)).collect();
         let mut unknown = listing.snapshots;
         unknown.retain(|it| !known.knows(&it.id) && !known.is_broken(&it.id) && is_own(&state, it));
-        let unknown = Box::pin(self.trusted(unknown)).await?;
+        let unknown = Box::pin(self.trusted(open, unknown)).await?;
         if !gone.is_empty() {
             // Verify the target's identity before reporting snapshots as gone: another backup disk of this
             // city may have been mounted at the same path since the last probe.
@@ -65,6 +78,7 @@ impl Job {
         for batch in gone.chunks(IDS_MAX) {
             self.report(RepositoryReport::Gone(batch.to_vec())).await?;
         }
+
         if !present.is_empty() && self.looks_for_damage() {
             let damage = open.connection.run(open.repository.check_structure()).await;
             match damage {
@@ -74,14 +88,7 @@ impl Job {
                 Err(error) => tracing::warn!(%error, "the structure of a repository cannot be checked"),
             }
         }
-        if unknown.is_empty() {
-            return Ok(());
-        }
-        let incomplete = self.adopt(&open, unknown).await?;
-        if self.backups.state().deletion_hold(&self.key.target).is_none() {
-            open.connection.run(open.repository.forget(&incomplete)).await?;
-        }
-        Ok(())
+        if unknown.is_empty() { Ok(Vec::new()) } else { self.adopt(open, unknown).await }
     }
 
     /// Whether the job checks the repository for new damage. It does not while deletions in the target are
@@ -92,9 +99,9 @@ impl Job {
             && state.backups.repositories.get(&self.key).is_some_and(|it| it.status.damage.is_none())
     }
 
-    /// Adds unknown snapshots to the catalog, and returns those that are definitely unfinished. Snapshots
-    /// with lost or corrupt data are left to the repository check.
-    async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Digest>> {
+    /// Adds unknown snapshots to the catalog, and forgets those that are definitely unfinished. Returns those
+    /// with lost or corrupt data, which are left to the repository check.
+    async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
         let OpenRepository { connection, repository, .. } = open;
         let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
         let broken = connection.run(repository.broken_snapshots(&ids)).await?;
@@ -130,12 +137,20 @@ impl Job {
             if snapshot.tag("chain").is_some() {
                 chains.entry(snapshot.tags).or_insert_with(|| backup.clone());
             }
-            entries.push(CatalogEntry { snapshot: snapshot.id, backup, added_bytes: 0 });
+            entries.push(CatalogEntry {
+                snapshot: snapshot.id,
+                backup,
+                added_bytes: 0,
+                directory: repository.name().directory(),
+            });
         }
         for batch in entries.chunks(ENTRIES_MAX) {
             self.report(RepositoryReport::Adopted(batch.to_vec())).await?;
         }
-        self.report_skipped(&skipped).await?;
-        Ok(incomplete)
+
+        if self.backups.state().deletion_hold(&self.key.target).is_none() {
+            connection.run(repository.forget(&incomplete)).await?;
+        }
+        Ok(skipped)
     }
 }

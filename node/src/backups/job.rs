@@ -17,7 +17,8 @@ use scp_host::lock;
 use scp_model::{
     Kind, Name, NodeId, Subject, Timestamp,
     backup_target::{
-        RepositoryKey, RepositoryReport, RepositoryTask, TargetFaultKind, TargetLocation, TargetReport,
+        KeyDirectory, RepositoryKey, RepositoryReport, RepositoryTask, TargetFaultKind, TargetLocation,
+        TargetReport,
     },
 };
 use scp_state::State;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 
 use super::{
     Backups,
-    connect::{OpenRepository, Remote, repository_name},
+    connect::{OpenRepository, Remote},
     probe::TargetHandle,
 };
 
@@ -217,12 +218,9 @@ impl Job {
     }
 
     pub(super) fn is_permitted(&self) -> bool {
-        self.work.is_permitted(
-            &self.backups.state(),
-            &self.key,
-            self.backups.proposer.me(),
-            self.backups.now(),
-        )
+        let state = self.backups.state();
+        self.target.has_current_key(&state)
+            && self.work.is_permitted(&state, &self.key, self.backups.proposer.me(), self.backups.now())
     }
 
     fn sends(&self) -> bool {
@@ -238,18 +236,54 @@ impl Job {
         }
     }
 
+    /// Opens the restic repository that receives new backups.
     pub(super) async fn open(&self) -> Result<OpenRepository> {
+        self.open_in(self.target.directory).await
+    }
+
+    async fn open_in(&self, directory: Option<KeyDirectory>) -> Result<OpenRepository> {
         self.confirm_target(PROBE_AGE_MAX).await?;
         let open = match self.sends() {
-            true => self.backups.open_to_send(&self.key).boxed().await?,
-            false => self.backups.open(&self.key).boxed().await?,
+            true => self.backups.open_to_send(&self.key, directory).boxed().await?,
+            false => self.backups.open(&self.key, directory).boxed().await?,
         };
         if let Remote::Bucket(bucket) = &open.connection.remote
-            && bucket.needs_revival(repository_name(self.key.project)).boxed().await?
+            && bucket.needs_revival(open.repository.name()).boxed().await?
         {
             bail!(Error::Hidden);
         }
         Ok(open)
+    }
+
+    /// Opens the restic repositories of all keys, oldest first, without those that no backup has created.
+    pub(super) async fn open_all(&self) -> Result<Vec<OpenRepository>> {
+        let state = self.backups.state();
+        let known = state.backups.repositories.get(&self.key);
+        let directories = self.directories()?;
+
+        let mut all = Vec::new();
+        for directory in directories.iter().copied() {
+            let open = self.open_in(directory).await?;
+            let is_expected =
+                directories.len() == 1 || known.is_some_and(|known| known.has_backups_in(directory));
+            if is_expected || open.connection.run(open.repository.exists()).await? {
+                all.push(open);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The directories that can have a restic repository of the job's project, oldest first. A project that was
+    /// discovered after a rebuild has none in the directories that were added since, unless it was restored.
+    pub(super) fn directories(&self) -> Result<Vec<Option<KeyDirectory>>> {
+        let state = self.backups.state();
+        let discovered = self.backups.discovered_passwords(&state, &self.key)?;
+        let is_derived =
+            discovered.is_empty() || self.key.project.is_some_and(|id| state.keys.projects.contains_key(&id));
+
+        let mut directories = state.key_directories(&self.key.target);
+        directories.retain(|directory| is_derived || discovered.contains_key(directory));
+        Ok(directories)
     }
 
     /// Whether the project has an encryption key. A project gets one before its first backup, and keeps it

@@ -23,7 +23,7 @@ use scp_model::{
 };
 
 use super::{
-    connect::{OpenRepository, Remote, repository_name},
+    connect::{OpenRepository, Remote},
     index::is_own,
     job::{Job, PROBE_AGE_MAX, Work},
     setup::lock_period_s,
@@ -69,14 +69,16 @@ impl Job {
     }
 
     pub(super) async fn forget(&self) -> Result<()> {
-        let OpenRepository { connection, repository, .. } = self.open().await?;
+        let all = self.open_all().await?;
         let expired = self.backups.state().snapshots_to_forget(&self.key);
         for batch in expired.chunks(IDS_MAX) {
-            match connection.run(repository.forget(batch)).await {
-                // If the repository is missing, its snapshots are gone too. But first rule out that the whole
-                // target is missing, as with an unmounted disk.
-                Err(Error::Missing) => self.confirm_target(Duration::ZERO).await?,
-                forgotten => forgotten.context("expired backups cannot be deleted")?,
+            for OpenRepository { connection, repository, .. } in &all {
+                match connection.run(repository.forget(batch)).await {
+                    // If the repository is missing, its snapshots are gone too. But first rule out that the whole
+                    // target is missing, as with an unmounted disk.
+                    Err(Error::Missing) => self.confirm_target(Duration::ZERO).await?,
+                    forgotten => forgotten.context("expired backups cannot be deleted")?,
+                }
             }
             self.report(RepositoryReport::Gone(batch.to_vec())).await?;
         }
@@ -84,69 +86,82 @@ impl Job {
     }
 
     pub(super) async fn prune(&self) -> Result<()> {
-        let open = self.open().await?;
-        let pruned = open.connection.run(open.repository.prune()).await;
-        // A partner's refusal ends restic's run, so the prune cannot fall back by itself.
-        if matches!(&pruned, Err(Error::Failed(why)) if why.contains("quota")) {
-            open.connection.run(open.repository.prune_whole_packs()).await?;
-        } else {
-            pruned?;
+        for open in self.open_all().await? {
+            let pruned = open.connection.run(open.repository.prune()).await;
+            // A partner's refusal ends restic's run, so the prune cannot fall back by itself.
+            if matches!(&pruned, Err(Error::Failed(why)) if why.contains("quota")) {
+                open.connection.run(open.repository.prune_whole_packs()).await?;
+            } else {
+                pruned?;
+            }
+            self.target.has_new_files.store(true, Ordering::Relaxed);
         }
-        self.target.has_new_files.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Checks the repository. If it finds damage, the task stays due, and continues as a
     /// [repair](Self::repair).
     pub(super) async fn check(&self) -> Result<()> {
-        match self.find_damage().await {
-            Ok(Some(damage)) => self.report(RepositoryReport::Damage(Some(damage.detail))).await,
+        match self.find_damage().await.map(|mut damaged| damaged.pop()) {
+            Ok(Some((_, damage))) => self.report(RepositoryReport::Damage(Some(damage.detail))).await,
             checked => self.report_task(RepositoryTask::Check, checked.err()).await,
         }
     }
 
-    /// Looks for damage. After newly reported damage it reads all data; otherwise only a part, chosen by the
-    /// date of the previous check.
-    async fn find_damage(&self) -> Result<Option<Damage>> {
+    /// Returns the damaged restic repositories. After newly reported damage it reads all data; otherwise only a
+    /// part, chosen by the date of the previous check.
+    async fn find_damage(&self) -> Result<Vec<(OpenRepository, Damage)>> {
         let day = self.status().done_at.get(&RepositoryTask::Check).map_or(0, |at| at.0 / DAY_MS);
-        let open = self.open().await?;
-        let reads_all = self.backups.state().has_new_damage(&self.key);
-        let damage = if reads_all && self.work == Work::Repair {
-            // Refresh the index first, or the check would retry each lost pack file.
-            open.connection.run(open.repository.refresh_index()).await?;
-            self.target.has_new_files.store(true, Ordering::Relaxed);
-            open.connection.run(open.repository.check_all()).await?
-        } else {
-            open.connection.run(open.repository.check(day)).await?
-        };
-        if damage.is_none() {
-            self.destroy_deleted(&open.connection.remote, repository_name(self.key.project)).await?;
+        let reads_all = self.work == Work::Repair && self.backups.state().has_new_damage(&self.key);
+
+        let mut damaged = Vec::new();
+        for open in self.open_all().await? {
+            let damage = if reads_all {
+                // Refresh the index first, or the check would retry each lost pack file.
+                open.connection.run(open.repository.refresh_index()).await?;
+                self.target.has_new_files.store(true, Ordering::Relaxed);
+                open.connection.run(open.repository.check_all()).await?
+            } else {
+                open.connection.run(open.repository.check(day)).await?
+            };
+            if let Some(damage) = damage {
+                damaged.push((open, damage));
+            } else {
+                self.destroy_deleted(&open.connection.remote, open.repository.name()).await?;
+            }
         }
-        Ok(damage)
+        Ok(damaged)
     }
 
     pub(super) async fn repair(&self) -> Result<()> {
-        if let Some(damage) = self.find_damage().await? {
-            let OpenRepository { connection, repository, .. } = self.open().await?;
+        let damaged = self.find_damage().await?;
+        if damaged.is_empty() {
+            return self.report(RepositoryReport::Damage(None)).await;
+        }
+
+        let mut broken = Vec::new();
+        for (OpenRepository { connection, repository, .. }, damage) in &damaged {
             let relayed: Option<&dyn Storage> = match &connection.remote {
                 Remote::Partner(storage) => Some(storage),
                 Remote::None | Remote::Bucket(_) => None,
             };
-            connection.run(repository.repair(&damage, relayed)).await?;
+            connection.run(repository.repair(damage, relayed)).await?;
             self.target.has_new_files.store(true, Ordering::Relaxed);
-            let (listed, state) =
-                (connection.run(repository.snapshots()).await?.all()?, self.backups.state());
+
+            let listed = connection.run(repository.snapshots()).await?.all()?;
+            let state = self.backups.state();
             let own: Vec<Digest> = listed.iter().filter(|it| is_own(&state, it)).map(|it| it.id).collect();
-            let broken = connection.run(repository.broken_snapshots(&own)).await?;
-            let is_explained = !broken.is_empty();
-            self.report(RepositoryReport::Broken(broken)).await?;
-            self.index().boxed().await?;
-            if is_explained {
-                return Ok(());
-            }
-            if let Some(remaining) = self.find_damage().await? {
-                bail!(Error::Damaged(remaining.detail));
-            }
+            broken.extend(connection.run(repository.broken_snapshots(&own)).await?);
+        }
+
+        let is_explained = !broken.is_empty();
+        self.report(RepositoryReport::Broken(broken)).await?;
+        self.index().boxed().await?;
+        if is_explained {
+            return Ok(());
+        }
+        if let Some((_, remaining)) = self.find_damage().await?.pop() {
+            bail!(Error::Damaged(remaining.detail));
         }
         self.report(RepositoryReport::Damage(None)).await
     }
@@ -194,24 +209,38 @@ impl Job {
     /// Erases the repository. Returns when to check again, if object locks still prevent the removal of some
     /// data. Only the first call needs the project's key.
     async fn erase(&self) -> Result<Option<Timestamp>> {
-        let (is_first, name) = (self.status().locked_until.is_none(), repository_name(self.key.project));
+        let is_first = self.status().locked_until.is_none();
         if is_first && self.has_key() {
-            let open = self.open().await?;
-            open.connection.run(open.repository.erase()).await?;
+            for open in self.open_all().await? {
+                open.connection.run(open.repository.erase()).await?;
+            }
         }
+
         self.confirm_target(PROBE_AGE_MAX).await?;
         let target = self.target.record()?;
-        let (remains, extra_s) = if let TargetLocation::Partner { city } = &target.access.location {
-            let history =
-                self.backups.vaults.partner_storage(city.clone(), View::History { to: None }, |_, _, _| None);
-            let pack = history.list(name, FileKind::Pack).try_next().await?;
-            (pack.is_some(), 0)
-        } else {
-            let (connection, _) = self.backups.connect(&self.key.target).await?;
-            (self.destroy_deleted(&connection.remote, name).await? > 0, LOCK_EXTRA_S)
-        };
+        let mut remains = false;
+        for directory in self.backups.state().key_directories(&self.key.target) {
+            let name = RepositoryName::new(directory, self.key.project);
+            remains |= self.retains_deleted(&target.access.location, name).await?;
+        }
+
+        let is_partner = matches!(target.access.location, TargetLocation::Partner { .. });
+        let extra_s = if is_partner { 0 } else { LOCK_EXTRA_S };
         let lock_ms =
             (self.backups.lock_s(&target.access.location, target.settings.retention) + extra_s) * 1000;
         Ok(remains.then(|| self.backups.now().plus_ms(if is_first { lock_ms + HOUR_MS } else { DAY_MS })))
+    }
+
+    /// Whether the location retains deleted data of a repository, after destroying what a bucket has unlocked.
+    async fn retains_deleted(&self, location: &TargetLocation, name: RepositoryName) -> Result<bool> {
+        if let TargetLocation::Partner { city } = location {
+            let history =
+                self.backups.vaults.partner_storage(city.clone(), View::History { to: None }, |_, _, _| None);
+            let pack = history.list(name, FileKind::Pack).try_next().await?;
+            return Ok(pack.is_some());
+        }
+
+        let (connection, _) = self.backups.connect(&self.key.target).await?;
+        Ok(self.destroy_deleted(&connection.remote, name).await? > 0)
     }
 }

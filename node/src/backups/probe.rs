@@ -12,11 +12,12 @@ use scp_model::{
     Actor, Command, Name, Timestamp,
     backoff::Backoff,
     backup_target::{
-        BackupTarget, ReportTarget, RepositoryKey, TargetAccess, TargetFault, TargetFaultKind,
+        BackupTarget, KeyDirectory, ReportTarget, RepositoryKey, TargetAccess, TargetFault, TargetFaultKind,
         TargetProtection, TargetReport, TargetSettings,
     },
     message,
 };
+use scp_state::State;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
@@ -39,6 +40,8 @@ pub(super) struct TargetHandle {
     pub(super) name: Name,
     /// Files were written since this node last locked the bucket's objects.
     pub(super) has_new_files: AtomicBool,
+    /// The directory that the jobs send to. A new recovery code ends them, and the handle.
+    pub(super) directory: Option<KeyDirectory>,
     access: TargetAccess,
     last: Mutex<Option<Probed>>,
 }
@@ -61,14 +64,31 @@ struct Probed {
 }
 
 impl TargetHandle {
-    pub(super) fn new(backups: Backups, name: Name, access: TargetAccess) -> Self {
-        Self { backups, name, has_new_files: AtomicBool::new(false), access, last: Mutex::new(None) }
+    pub(super) fn new(
+        backups: Backups,
+        name: Name,
+        access: TargetAccess,
+        directory: Option<KeyDirectory>,
+    ) -> Self {
+        Self {
+            backups,
+            name,
+            has_new_files: AtomicBool::new(false),
+            directory,
+            access,
+            last: Mutex::new(None),
+        }
     }
 
     pub(super) fn is_for(&self, target: &BackupTarget) -> bool {
         let (own, other) = (&self.access, &target.access);
         (&own.identity, &own.location, &own.credentials)
             == (&other.identity, &other.location, &other.credentials)
+    }
+
+    /// Whether [`Self::directory`] receives the target's new backups.
+    pub(super) fn has_current_key(&self, state: &State) -> bool {
+        state.sending_directory(&self.name) == self.directory
     }
 
     /// Reads the target from the current state.

@@ -8,7 +8,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use scp_backup::engine::{self, Backup, Error, Reader, SEGMENT_BYTES};
+use scp_backup::engine::{self, Backup, Error, SEGMENT_BYTES};
 use scp_cluster::{
     ByteStream,
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
@@ -33,7 +33,7 @@ use tokio_util::io::StreamReader;
 use super::{
     Backups,
     about::{About, FIRMWARE, SavedDatabase, database_path},
-    connect::Connection,
+    connect::{Connection, Readers},
 };
 use crate::secrets::Unreadable;
 
@@ -46,7 +46,7 @@ pub struct NodeRestores(pub Backups);
 struct RepositoryReader {
     backups: Backups,
     connection: Connection,
-    reader: Reader,
+    readers: Arc<Readers>,
 }
 
 struct Snapshot {
@@ -70,6 +70,11 @@ fn target_error(error: Error) -> io::Error {
 /// Converts an error to an I/O error. If this node lacks the city's secret, the kind is `HostUnreachable`,
 /// which marks it as temporary: the server may have just started.
 fn node_error(error: anyhow::Error) -> io::Error {
+    let error = match error.downcast::<Error>() {
+        Ok(error) => return target_error(error),
+        Err(error) => error,
+    };
+
     let is_locked = error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked);
     let kind = if is_locked { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other };
     io::Error::new(kind, format!("{error:#}"))
@@ -78,9 +83,12 @@ fn node_error(error: anyhow::Error) -> io::Error {
 #[async_trait]
 impl Restores for NodeRestores {
     async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>> {
-        let open = self.0.open_to_restore(repository).await.map_err(node_error)?;
-        let reader = open.connection.run(open.repository.reader()).await.map_err(target_error)?;
-        Ok(Arc::new(RepositoryReader { backups: self.0.clone(), connection: open.connection, reader }))
+        let readers = Arc::new(self.0.open_to_restore(repository).await.map_err(node_error)?);
+        Ok(Arc::new(RepositoryReader {
+            backups: self.0.clone(),
+            connection: readers.connection.clone(),
+            readers,
+        }))
     }
 
     async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
@@ -112,7 +120,7 @@ impl VolumeSink for Sink {
 #[async_trait]
 impl BackupReader for RepositoryReader {
     async fn open(&self, snapshot: Digest) -> io::Result<Arc<dyn OpenBackup>> {
-        let backup = self.connection.run(self.reader.open(snapshot)).await.map_err(target_error)?;
+        let backup = self.readers.open(snapshot).await.map_err(node_error)?;
         Ok(Arc::new(Snapshot { repository: self.clone(), backup }))
     }
 }

@@ -10,7 +10,7 @@ use scp_backup::{
 };
 use scp_model::{
     Digest, Name, PublicKey, Timestamp,
-    backup_target::{RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
+    backup_target::{KeyDirectory, RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
     secret::key_of,
 };
 use scp_state::State;
@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     Backups,
     about::{PASSWORDS, ProjectPassword, city_of},
-    connect::{Connection, OpenRepository, Remote, repository_name},
+    connect::{Connection, OpenRepository, Remote},
     job::{Job, PROBE_AGE_MAX},
 };
 use crate::secrets;
@@ -32,23 +32,30 @@ fn label_of(recovery_key: PublicKey) -> String {
 }
 
 /// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`. If
-/// the newest stored copy is already for that code, removes older copies that no backup needs instead.
+/// the newest stored copy is already for that code and repository, removes older copies that no backup needs instead.
 pub async fn store_recovery_key(
     backups: &Backups,
-    name: &Name,
+    city: &RepositoryKey,
     target: &Target,
     state: &State,
 ) -> Result<()> {
     let recovery_key = state.keys.dealing.as_ref().context("the city has no recovery code")?.recovery_key;
     let (label, entries) = (label_of(recovery_key), target.recovery().snapshots().await?.snapshots);
-    if entries.last().and_then(|it| it.tag("label")) != Some(label.as_str()) {
-        let password = backups.password(name, None).await?.parse::<Digest>().ok();
+    let directory = state.sending_directory(&city.target);
+
+    let is_stored = entries.last().is_some_and(|entry| {
+        entry.tag("label") == Some(label.as_str())
+            && entry.tag("directory").and_then(KeyDirectory::parse) == directory
+    });
+    if !is_stored {
+        let password = backups.password(city, directory).await?.parse::<Digest>().ok();
         let sealed = password.and_then(|it| scp_keys::seal_key(it, recovery_key));
-        let blob = SealedBlob { label, sealed: sealed.context("the recovery code's key is invalid")?.0 };
+        let sealed = sealed.context("the recovery code's key is invalid")?.0;
         // Date the new entry after the previous one, even if the clock has been set back.
         let time = entries.last().map_or(state.time, |it| state.time.max(it.time.plus_ms(1000)));
-        return Ok(target.store_sealed(&blob, time).await?);
+        return Ok(target.store_sealed(&SealedBlob { label, sealed, directory, time }).await?);
     }
+
     let oldest = oldest_state(&backups.state(), target);
     if let Some(unused) = oldest.and_then(|at| unused_label(&entries, at))
         && let Err(error) = target.remove_sealed(unused).await
@@ -116,31 +123,62 @@ impl Job {
             return Ok(());
         }
         self.confirm_target(PROBE_AGE_MAX).await?;
-        let open = self.backups.open(key).await?;
+
+        let mut all = Vec::new();
+        for directory in self.directories()? {
+            all.push(self.backups.open(key, directory).await?);
+        }
+
         if may_write(&state, key) {
-            let is_revived = revive(&open.connection, repository_name(key.project)).await?;
-            let repair = async {
-                open.repository.break_locks().await?;
-                if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
-            };
-            // Tolerate a failure, because restoring from a full or read-only target must still work.
-            tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
-            self.renew_locks(&open.connection).await?;
+            for open in &all {
+                let is_revived = revive(&open.connection, open.repository.name()).await?;
+                let repair = async {
+                    open.repository.break_locks().await?;
+                    if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
+                };
+                // Tolerate a failure, because restoring from a full or read-only target must still work.
+                tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
+                self.renew_locks(&open.connection).await?;
+            }
         }
         if key.project.is_some() {
             return Ok(());
         }
-        let listed = open.connection.run(open.repository.snapshots()).await.map(|it| it.snapshots);
-        let listed = tolerate(listed, "the backups of the city's state cannot be listed")?;
-        let snapshots = self.trusted(listed).await?;
-        let projects = open.connection.run(saved_projects(&open, &snapshots)).await;
-        for project in tolerate(projects, "the target's list of projects is unreadable")? {
-            if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(project.id) }) {
-                let sealed_password =
-                    secrets::seal(&self.backups.keyring(), key_of(None), project.password.as_bytes())?;
-                let report = RepositoryReport::Discovered { sealed_password, approvers: project.approvers };
-                self.target.report(TargetReport::Repository(Some(project.id), report)).await?;
+
+        for open in all.iter().rev() {
+            let listed = open.connection.run(open.repository.snapshots()).await.map(|it| it.snapshots);
+            let listed = tolerate(listed, "the backups of the city's state cannot be listed")?;
+            let snapshots = self.trusted(open, listed).await?;
+            if let Some(newest) = snapshots.iter().rfind(|snapshot| city_of(snapshot).is_some()) {
+                return self.discover_projects(open, newest.id).await;
             }
+        }
+        Ok(())
+    }
+
+    /// Reports the projects that the newest backup of the city lists, and that the restored state lacks because it is
+    /// older, or comes from a target that omits projects.
+    async fn discover_projects(&self, open: &OpenRepository, newest: Digest) -> Result<()> {
+        let projects = open.connection.run(saved_projects(open, newest)).await;
+        for project in tolerate(projects, "the target's list of projects is unreadable")? {
+            let key = RepositoryKey { target: self.key.target.clone(), project: Some(project.id) };
+            if !self.backups.state().may_discover(&key) {
+                continue;
+            }
+
+            let mut passwords = project.earlier;
+            passwords.extend(
+                project
+                    .password
+                    .map(|password| (directory_name(open.repository.name().directory()), password)),
+            );
+            let lines = passwords.iter().map(|(directory, password)| format!("{password} {directory}"));
+            let text = lines.collect::<Vec<_>>().join("\n");
+
+            let sealed_password =
+                secrets::seal(&self.backups.keyring(), key_of(None), text.trim_end().as_bytes())?;
+            let report = RepositoryReport::Discovered { sealed_password, approvers: project.approvers };
+            self.target.report(TargetReport::Repository(key.project, report)).await?;
         }
         Ok(())
     }
@@ -152,12 +190,15 @@ impl Job {
         }
         if self.has_key() {
             self.confirm_target(PROBE_AGE_MAX).await?;
-            let OpenRepository { connection, repository, .. } = self.backups.open(&self.key).await?;
-            revive(&connection, repository_name(self.key.project)).await?;
-            self.renew_locks(&connection).await?;
-            match connection.run(repository.rebuild_index()).await {
-                Err(Error::Missing) => {}
-                rebuilt => rebuilt.context("the undeleted backups cannot be indexed")?,
+            for directory in self.directories()? {
+                let OpenRepository { connection, repository, .. } =
+                    self.backups.open(&self.key, directory).await?;
+                revive(&connection, repository.name()).await?;
+                self.renew_locks(&connection).await?;
+                match connection.run(repository.rebuild_index()).await {
+                    Err(Error::Missing) => {}
+                    rebuilt => rebuilt.context("the undeleted backups cannot be indexed")?,
+                }
             }
         }
         self.report(RepositoryReport::Revived).await
@@ -174,7 +215,11 @@ impl Job {
 
     /// Drops the snapshots that reached the storage after their city was compromised, whatever time the
     /// snapshots themselves claim.
-    pub(super) async fn trusted(&self, mut snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
+    pub(super) async fn trusted(
+        &self,
+        open: &OpenRepository,
+        mut snapshots: Vec<Snapshot>,
+    ) -> Result<Vec<Snapshot>> {
         let state = self.backups.state();
         let own = state.city.as_ref().map(|it| it.id);
         let limit = |snapshot: &Snapshot| {
@@ -185,7 +230,7 @@ impl Job {
         }
         let history = self.backups.history(&self.target.record()?.access)?;
         let Some(history) = history else { return Ok(snapshots) };
-        let files = history.list(repository_name(self.key.project), FileKind::Snapshot);
+        let files = history.list(open.repository.name(), FileKind::Snapshot);
         let files: Vec<_> = files.try_collect().await?;
         let arrivals: BTreeMap<Digest, Timestamp> = files.iter().map(|it| (it.name, it.stored_at)).collect();
         snapshots
@@ -210,13 +255,26 @@ impl Job {
 }
 
 impl Backups {
-    /// Returns the stored password of a repository that was discovered after a rebuild. That password cannot
-    /// be derived, because the state lacks the project's key.
-    pub(super) fn discovered_password(&self, state: &State, key: &RepositoryKey) -> Result<Option<String>> {
+    /// Returns the stored passwords of a repository that was discovered after a rebuild. They cannot be derived,
+    /// because the state lacks the project's key.
+    pub(super) fn discovered_passwords(
+        &self,
+        state: &State,
+        key: &RepositoryKey,
+    ) -> Result<BTreeMap<Option<KeyDirectory>, String>> {
         let sealed = state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref());
-        let Some(sealed) = sealed else { return Ok(None) };
-        Ok(Some(String::from_utf8(secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?)?))
+        let Some(sealed) = sealed else { return Ok(BTreeMap::new()) };
+        let text =
+            String::from_utf8(secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?)?;
+
+        let lines = text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
+        Ok(lines.map(|(password, directory)| (KeyDirectory::parse(directory), password.to_owned())).collect())
     }
+}
+
+/// The name of a key directory in a list of passwords; empty for the target's top.
+pub(super) fn directory_name(directory: Option<KeyDirectory>) -> String {
+    directory.map(|directory| directory.to_string()).unwrap_or_default()
 }
 
 /// Ignores an error unless a retry may succeed.
@@ -231,14 +289,9 @@ fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine:
     })
 }
 
-/// Lists the projects in the newest backup of the city. The restored state may lack some, because it may be
-/// older, or come from a target that omits projects.
-async fn saved_projects(
-    open: &OpenRepository,
-    snapshots: &[Snapshot],
-) -> engine::Result<Vec<ProjectPassword>> {
-    let Some(newest) = snapshots.iter().rfind(|it| city_of(it).is_some()) else { return Ok(Vec::new()) };
-    let json = open.repository.open(newest.id).await?.read_file(PASSWORDS).await?;
+/// Lists the projects in a backup of the city.
+async fn saved_projects(open: &OpenRepository, snapshot: Digest) -> engine::Result<Vec<ProjectPassword>> {
+    let json = open.repository.open(snapshot).await?.read_file(PASSWORDS).await?;
     // Drop the parser's error, because it could quote a password.
     serde_json::from_slice(&json).map_err(|_| Error::Failed(format!("{PASSWORDS} is invalid")))
 }

@@ -9,8 +9,9 @@ use std::{path::Path, pin::Pin};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use scp_backup::{
-    engine::{self, Backup, Error, Listing, Reader, Repository, Target, Workspace},
+    engine::{self, Backup, Error, Listing, Reader, Repository, SealedBlob, Target, Workspace},
     partner::export,
+    rest::RepositoryName,
     s3::Bucket,
     scratch::{self, Spool},
 };
@@ -176,28 +177,69 @@ impl Search<'_> {
         self.daemon.rebuild_step.send_replace(text);
     }
 
+    /// Opens the newest repository `city` that the code opens, and that has a backup from before `--to`. A code opens
+    /// two if it came into force under release 0.4.
     async fn open_city(&mut self, target: &Target) -> Result<(Repository, Listing)> {
         let entries = self.connection.run(target.list_sealed()).await?;
         ensure!(
             !entries.is_empty(),
             "the target has no backup of the city's state: its first run has not finished"
         );
+
         let seed = self.code.seed();
-        if entries.last().is_some_and(|it| scp_keys::unseal_key(&Wrapped(it.sealed.clone()), &seed).is_none())
-        {
-            self.warnings.push(REPLACED.to_owned());
-        }
-        for entry in entries {
-            let Some(password) = scp_keys::unseal_key(&Wrapped(entry.sealed), &seed) else { continue };
-            let repository = target.city(&password.to_string());
-            let listing = self.connection.run(repository.snapshots()).await;
-            if !matches!(listing, Err(Error::WrongPassword)) {
-                return Ok((repository, listing?));
+        let mut found: Option<(Repository, Listing)> = None;
+        for (position, entry) in entries.iter().enumerate().rev() {
+            let Some(password) = scp_keys::unseal_key(&Wrapped(entry.sealed.clone()), &seed) else {
+                continue;
+            };
+            let repository =
+                target.repository(RepositoryName::new(entry.directory, None), &password.to_string());
+            let listing = match self.connection.run(repository.snapshots()).await {
+                Err(Error::WrongPassword) => continue,
+                listing => listing?,
+            };
+
+            match &found {
+                None => self.check_replacement(entry, &entries[position + 1..])?,
+                Some((newer, _)) if self.to.is_none() => {
+                    self.warnings.push(format!(
+                        "{} has no readable backup of the state, so an older one is used",
+                        newer.name()
+                    ));
+                }
+                Some(_) => {}
+            }
+
+            let has_state = listing.snapshots.iter().any(|snapshot| {
+                city_of(snapshot).is_some() && self.to.is_none_or(|to| snapshot.time <= to.0)
+            });
+            found = Some((repository, listing));
+            if has_state {
+                break;
             }
         }
-        bail!(
-            "the recovery code does not open these backups. They need the code that was in force when they were made"
-        )
+        found.context("the recovery code does not open these backups. They need the code that was in force when they were made")
+    }
+
+    /// Refuses a replaced code, which cannot see the later backups, unless the administrator has chosen a time.
+    /// `later` are the entries of `recovery` after the code's last one.
+    fn check_replacement(&mut self, own: &SealedBlob, later: &[SealedBlob]) -> Result<()> {
+        if let Some(next) = later.iter().find(|entry| entry.directory != own.directory) {
+            let at = Time(next.time);
+            ensure!(
+                self.to.is_some(),
+                "this recovery code was replaced, and the backups since {at} need the newer code. To rebuild the city as it was \
+                 before, and lose all later changes: --to {at}"
+            );
+            self.warnings.push(format!(
+                "the backups since {at} need a newer recovery code. They are not restored, and do not expire"
+            ));
+        }
+
+        if !later.is_empty() {
+            self.warnings.push(REPLACED.to_owned());
+        }
+        Ok(())
     }
 
     /// Finds the newest backup of the state. A damaged backup is skipped with a warning. A backup that needs
@@ -214,11 +256,15 @@ impl Search<'_> {
         snapshots.retain(|it| city_of(it).is_some());
         let oldest = snapshots.first().context("the target has no readable backup of the city's state")?.time;
         snapshots.retain(|it| self.to.is_none_or(|to| it.time <= to.0));
-        ensure!(
-            !snapshots.is_empty(),
-            "the oldest backup of the city's state is of {}, after --to",
-            Time(oldest)
-        );
+        if snapshots.is_empty() {
+            let is_replacement = repository.name().directory().is_some();
+            let remedy = if is_replacement {
+                ". Earlier backups need the recovery code that this one replaced"
+            } else {
+                ""
+            };
+            bail!("the oldest backup of the city's state is of {}, after --to{remedy}", Time(oldest));
+        }
         let reader = self.reader(repository).await?;
         let mut other_code: Option<String> = None;
         while let Some(snapshot) = snapshots.pop() {

@@ -67,9 +67,13 @@ impl Job {
             return Ok(());
         }
         // Wait until the lease of the node that last worked on this repository has expired: that node may be cut off
-        // but still initializing it. The city's repository is exempt, because it is initialized with the target.
-        let repository = state.backups.repositories.get(&self.key).filter(|_| self.key.project.is_some());
-        if repository.is_some_and(|it| it.catalog.is_empty() && it.status.worker.is_some()) {
+        // but still initializing it. The city's first repository is exempt, because it is initialized with the target.
+        let directory = self.target.directory;
+        let is_initialized = self.key.project.is_none() && directory.is_none();
+        let repository = state.backups.repositories.get(&self.key);
+        if !is_initialized
+            && repository.is_some_and(|it| !it.has_backups_in(directory) && it.status.worker.is_some())
+        {
             sleep(LEASE + LEASE_MARGIN).await;
         }
         self.report(RepositoryReport::Claim).await
@@ -139,10 +143,11 @@ impl Saver<'_> {
     }
 
     /// Chooses restic's parent snapshot, whose unchanged files are not read again. That is the newest
-    /// snapshot; for a database, preferably one based on the same full backup.
+    /// snapshot with the same key; for a database, preferably one based on the same full backup.
     pub(super) fn parent(&self, about: &About) -> Option<Digest> {
         let (state, start) = (self.job.backups.state(), about.backup.chain.as_ref().map(|it| it.started_at));
-        let earlier = self.earlier(&state).into_iter();
+        let earlier =
+            self.earlier(&state).into_iter().filter(|entry| entry.directory == self.job.target.directory);
         let parent = earlier.max_by_key(|it| it.backup.chain.as_ref().map(|it| it.started_at) == start);
         parent.filter(|_| self.ticket.is_none_or(|it| !it.rereads)).map(|it| it.snapshot)
     }
@@ -163,6 +168,11 @@ impl Saver<'_> {
         about: &About,
         tree: Tree,
     ) -> Result<CatalogEntry, Error> {
+        // The tree's contents are fixed by now, so they are from before any replacement that this check misses.
+        if !self.job.target.has_current_key(&self.job.backups.state()) {
+            return Err(Error::Failed("the recovery code was replaced meanwhile".into()));
+        }
+
         let read_bytes = self.job.show(self.item, tree.manifest().data_bytes());
         let options =
             SaveOptions { tags: about.tags(), time: about.backup.at, parent: self.parent(about), read_bytes };
@@ -173,6 +183,7 @@ impl Saver<'_> {
             snapshot: saved.snapshot,
             backup: about.backup.clone(),
             added_bytes: saved.added_bytes,
+            directory: open.repository.name().directory(),
         })
     }
 

@@ -3,6 +3,7 @@
 //! # Guarantees
 //! - The service's loop never waits for a target, and targets share no job slots.
 //! - A job ends when the state no longer permits it, or [`LEASE`] after this node last knew that its state is current.
+//! - A new recovery code ends the jobs, so that nothing from after it is sent with the old key. The items stay due.
 //! - Log shipments run beside backups and checks. A prune or a repair of their repository delays them.
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use futures::FutureExt;
-use scp_backup::engine::Workspace;
+use scp_backup::{engine::Workspace, rest::RepositoryName};
 use scp_model::{
     Name, ProjectId, Timestamp,
     backoff::Backoff,
@@ -29,7 +30,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Backups, WORKSPACE,
-    connect::repository_name,
     job::{Job, Work},
     probe::{TargetHandle, Trigger, trigger},
 };
@@ -96,7 +96,7 @@ impl BackupService {
         for project in before {
             let is_used = state.backups.of_project(project).next().is_some();
             if !is_used {
-                let name = repository_name(Some(project)).to_string();
+                let name = RepositoryName::Project(project).to_string();
                 let _ = Workspace::remove_cache(&self.backups.data_dir.join(WORKSPACE), &name).await;
             }
         }
@@ -108,12 +108,13 @@ impl BackupService {
         self.workers.retain(|name, worker| {
             has_lease
                 && !worker.monitor.is_finished()
+                && worker.target.has_current_key(state)
                 && targets.get(name).is_some_and(|it| worker.target.is_for(it))
         });
         self.workers.values_mut().for_each(|worker| worker.reap(state, now));
         if is_caught_up(&self.fresh) {
             for (name, target) in targets {
-                let new = || Worker::new(&self.backups, name, target);
+                let new = || Worker::new(&self.backups, state, name, target);
                 self.workers.entry(name.clone()).or_insert_with(new).plan(state, target, now);
             }
         }
@@ -153,8 +154,10 @@ impl Service for BackupService {
 }
 
 impl Worker {
-    fn new(backups: &Backups, name: &Name, target: &BackupTarget) -> Self {
-        let handle = Arc::new(TargetHandle::new(backups.clone(), name.clone(), target.access.clone()));
+    fn new(backups: &Backups, state: &State, name: &Name, target: &BackupTarget) -> Self {
+        let directory = state.sending_directory(name);
+        let handle =
+            Arc::new(TargetHandle::new(backups.clone(), name.clone(), target.access.clone(), directory));
         Self {
             monitor: AbortOnDropHandle::new(tokio::spawn(handle.clone().monitor())),
             target: handle,

@@ -251,7 +251,7 @@ impl Parts {
     }
 
     async fn backup_password(&self, target: &scp_model::Name) -> Result<Result<String, String>, Refusal> {
-        Ok(self.backups()?.password(target, None).await.map_err(|error| error.to_string()))
+        Ok(self.backups()?.current_password(target).await.map_err(|error| error.to_string()))
     }
 
     fn databases(&self) -> Result<&Databases, Refusal> {

@@ -53,7 +53,7 @@ function NewCode({ code, isReplacement }: { code: Promise<RecoveryCode>; isRepla
       {isReplacement && (
         <p>
           {t(
-            "Backups to the existing targets stop: add a target in an empty location. The old code still opens existing data, and new data gets new keys.",
+            "Backups continue with a new key and password, and the next run sends everything again. The old code still opens existing data, and new data gets new keys.",
           )}
         </p>
       )}

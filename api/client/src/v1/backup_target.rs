@@ -19,6 +19,9 @@ pub struct BackupTargetList {
 pub struct BackupTarget {
     pub name: String,
     pub url: String,
+    /// The directory below `url` that receives new backups, if the recovery code was replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// The pinned keys of an SFTP host.
     pub host_keys: Vec<String>,
     pub protection: BackupProtection,
@@ -241,8 +244,6 @@ pub struct BackupTargetSet {
     pub classes: Option<Vec<String>>,
     /// The city only reads a paused target.
     pub paused: Option<bool>,
-    /// Continues the backups although a replaced recovery code opens them, until the next replacement.
-    pub accept_old_key: Option<bool>,
     /// A UUID. A request with the id of a running test of the location continues that test.
     pub test_id: Option<String>,
 }

@@ -163,7 +163,13 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     let keep_moment = (os.state.level >= Level::FIFTH).then(|| backup.at.into());
-    change(&mut os, &text, &v1::DatabaseChange { backup_after, keep_moment, ..Default::default() }, annotations).await?;
+    change(
+        &mut os,
+        &text,
+        &v1::DatabaseChange { backup_after, keep_moment, ..Default::default() },
+        annotations,
+    )
+    .await?;
     // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
     // does next.
     if super::find(&os, &text)?.1.engine == Engine::Mysql {
@@ -175,10 +181,12 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let backup = find(&os, &id)?;
     let instance = backup.instance.to_string();
-    let is_shared = of(&os, find_own(&os, &instance)?.0).any(|other| other.at == backup.at && other.id != backup.id);
+    let is_shared =
+        of(&os, find_own(&os, &instance)?.0).any(|other| other.at == backup.at && other.id != backup.id);
 
     let release_moment = (!is_shared).then(|| backup.at.into());
     let annotations = AnnotationChange::default().remove_attribute(&format!("{PREFIX}{}", backup.id));
-    change(&mut os, &instance, &v1::DatabaseChange { release_moment, ..Default::default() }, annotations).await?;
+    change(&mut os, &instance, &v1::DatabaseChange { release_moment, ..Default::default() }, annotations)
+        .await?;
     empty(StatusCode::ACCEPTED)
 }

@@ -66,6 +66,7 @@ pub(crate) fn target(
     v1::BackupTarget {
         name: name.to_string(),
         url: target.access.location.url(),
+        directory: state.sending_directory(name).map(|directory| directory.to_string()),
         host_keys: match &target.access.location {
             TargetLocation::Sftp { host_keys, .. } => host_keys.clone(),
             TargetLocation::Folder { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {

@@ -190,8 +190,8 @@ fn pinned(state: &State, kind: Kind) -> Vec<String> {
 /// copy of the state from before encryption was enabled.
 fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let keys = &state.keys;
-    let targets = state.backups.targets.iter().filter(|(_, it)| it.access.rotation < keys.rotation());
-    let targets: Vec<String> = targets.map(|it| it.0.to_string()).collect();
+    let targets = state.backups.targets.keys().filter(|target| state.has_backups_with_old_key(target));
+    let targets: Vec<String> = targets.map(ToString::to_string).collect();
     let schedules = state.each::<BackupSchedule>().filter(|(_, it)| keys.is_old_folder(it.repository));
     let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
     let converted = state.each::<Database>().filter(|(resource, it)| {
@@ -203,10 +203,9 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let steps = [
         old_key(
             "targets",
-            "backup targets",
+            "earlier backups in targets",
             &targets,
-            "Their backups do not expire: remove them and their files once a target in an empty location has replaced them. \
-             To add it: scpctl backup target add NAME URL --wait",
+            "They expire as new backups replace them. To shorten that: scpctl backup target set NAME --keep 7d",
         ),
         old_key(
             "schedules",

@@ -75,7 +75,9 @@ pub fn back_up(cluster: &TestCluster) {
         for object in backup.objects() {
             repository.objects.entry(object.subject).or_default();
         }
-        repository.catalog.insert(snapshot, Arc::new(CatalogEntry { snapshot, backup, added_bytes: 0 }));
+        repository
+            .catalog
+            .insert(snapshot, Arc::new(CatalogEntry { snapshot, backup, added_bytes: 0, directory: None }));
     }
     cluster.reset(state);
 }

@@ -198,7 +198,8 @@ impl Baseline {
         let has_data = kind.ends_with("volume_snapshot") && !run.record().created.is_empty()
             || kind == "openstack_copy" && has_complete_image(&run);
         let Operation { phase, is_published, attempts, .. } = run.finish().await;
-        let fails = fails || (kind.ends_with("_snapshot") || kind == "openstack_copy") && attempts > 1 && !has_data;
+        let fails =
+            fails || (kind.ends_with("_snapshot") || kind == "openstack_copy") && attempts > 1 && !has_data;
         assert_eq!(matches!(phase, OperationPhase::Failed(_)), fails, "{phase:?}");
         assert_eq!(phase == OperationPhase::Cancelled, is_cancelled, "{phase:?}");
         assert!(!is_published || !self.request.is_copy(), "a copy can be undone until it ends");

@@ -87,9 +87,6 @@ pub struct Change {
     /// Write to a paused target again
     #[arg(long, conflicts_with = "pause")]
     resume: bool,
-    /// Continue the backups although a replaced recovery code opens them
-    #[arg(long)]
-    accept_old_key: bool,
     /// In a rebuilt city: make backups again, although some objects are not restored
     #[arg(long)]
     end_recovery: bool,
@@ -131,7 +128,6 @@ impl Settings {
             country: self.country.clone(),
             classes: self.classes.clone(),
             paused: self.pause.then_some(true),
-            accept_old_key: None,
             test_id: Some(uuid::Uuid::now_v7().to_string()),
         }
     }
@@ -232,7 +228,6 @@ async fn change(order: &Change, app: &App) -> Result<()> {
     let (client, name) = (app.slow_client().await?, &order.name);
     let mut request = order.settings.request(order.login.given(order.url.as_deref(), app)?);
     request.paused = request.paused.or(order.resume.then_some(false));
-    request.accept_old_key = order.accept_old_key.then_some(true);
     let poll = async || client.change_backup_target(name, &request).await.map(tested);
     let (target, _) = wait::until(app, name, "repeat the command", poll).await?;
     let target = if order.end_recovery { client.end_recovery(name).await? } else { target };
@@ -350,6 +345,7 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
         ("last run", last_run(target)),
         ("state", target.hold.clone().unwrap_or_else(|| state(target))),
     ];
+    rows.extend(target.directory.clone().map(|directory| ("directory", directory)));
     rows.extend(target.host_keys.iter().map(|it| ("host key", it.clone())));
     for server in &target.servers {
         rows.push((

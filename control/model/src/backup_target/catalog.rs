@@ -1,10 +1,10 @@
 //! The catalog: an index of the complete snapshots in a target's repositories.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CityId, Digest, Name, ProjectId, Subject, Timestamp, vm_snapshot::SnapshotConsistency};
+use crate::{CityId, Digest, Name, ProjectId, Since, Subject, Timestamp, vm_snapshot::SnapshotConsistency};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RepositoryKey {
@@ -20,6 +20,32 @@ impl RepositoryKey {
     }
 }
 
+/// The directory of a target that holds the restic repositories of one later [key rotation](crate::keys). The
+/// repositories of the target's first key are at its top, which `None` stands for.
+///
+/// Its text form is its name in the target, and is a stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyDirectory {
+    /// The time of the rotation. A city that was rebuilt to an earlier time can use the rotation's number again.
+    pub since: Timestamp,
+    pub rotation: u64,
+}
+
+impl KeyDirectory {
+    /// Accepts only the canonical spelling.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (since, rotation) = name.strip_prefix("key-")?.split_once('-')?;
+        let directory = Self { since: Timestamp(since.parse().ok()?), rotation: rotation.parse().ok()? };
+        (directory.to_string() == name).then_some(directory)
+    }
+}
+
+impl fmt::Display for KeyDirectory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "key-{}-{}", self.since.0, self.rotation)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogEntry {
     /// restic's id of the snapshot.
@@ -27,6 +53,9 @@ pub struct CatalogEntry {
     pub backup: BackupDescription,
     /// Bytes that the snapshot added to its repository; 0 if unknown.
     pub added_bytes: u64,
+    /// Which of the owner's restic repositories has the snapshot.
+    #[serde(default, with = "Since::<5>")]
+    pub directory: Option<KeyDirectory>,
 }
 
 /// The description that each restic snapshot stores about itself, so that the catalog can be rebuilt from the

@@ -22,8 +22,8 @@ pub struct RepositoryStatus {
     pub vanished: Option<(Timestamp, u64)>,
     /// Set if the repository was removed but object locks retain its files: the time at which the locks end.
     pub locked_until: Option<Timestamp>,
-    /// The repository's password, encrypted with the city's key. Stored only if it cannot be derived, because
-    /// the restored state lacks the project's key.
+    /// The repository's passwords, encrypted with the city's key. Stored only if they cannot be derived, because
+    /// the restored state lacks the project's key. Each line has a password, and then its key directory, if any.
     pub sealed_password: Option<String>,
     /// The project's settings at the time of its deletion. They are kept because its roles and rules may be
     /// newer than those in any backup.

@@ -111,7 +111,7 @@ catalogue! {
     old_keys_remain() = "a replaced recovery code still opens some data: scpctl encryption exposure";
     schedule_has_old_key(name) = "a replaced recovery code opens the backups of the schedule {name}, also future ones";
     schedule_new_folder() = "Replace the schedule with one to an empty folder: scpctl backup schedule --help";
-    target_has_old_key(target) = "backups to {target} have stopped, because a replaced recovery code would open them. Add a target in an empty location, or, if nobody else has that code: scpctl backup target set {target} --accept-old-key";
+    target_has_old_key(target) = "backups to {target} have stopped, because a replaced recovery code would open them. They continue with a new key once all servers are upgraded: scpctl status";
     target_paused(target) = "{target} is paused: scpctl backup target set {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
     target_retains_nothing(target) = "{target} does not retain deleted backups; only S3 and partner cities do";

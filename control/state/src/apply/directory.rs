@@ -33,10 +33,10 @@ impl Effect for ChangeDirectory {
             check_bounds(state, key, entry)?;
             check_references(state, key, entry)?;
             let version = self.version.unwrap_or_default().saturating_add(1);
-            state
-                .tenancy
-                .directory
-                .insert(key.clone(), Arc::new(Registered { entry: entry.clone(), version, is_suspended: false }));
+            state.tenancy.directory.insert(
+                key.clone(),
+                Arc::new(Registered { entry: entry.clone(), version, is_suspended: false }),
+            );
         } else {
             let target = Target::Entry(key.clone());
             if let Some(user) = state.referring_to(&target).first().filter(|_| key.kind == EntryKind::Region)

@@ -83,8 +83,9 @@ impl Change<'_> {
         let objects = self.state.objects_with_derived_keys();
         self.pin_keys(objects);
         Arc::make_mut(&mut self.state.keys).rotations.insert(generation, now);
-        // Schedule a backup of the city's state to each target in use, so that the new recovery code opens it. A target
-        // that has received no data since an earlier key rotation is included only if no target is in use.
+
+        // At level 4, the targets keep their keys. Each one in use gets a last backup of the city's state, so that the new recovery
+        // code opens it. A target that has received no data since an earlier key rotation is included only if no target is in use.
         let is_in_use = |it: &BackupTarget| it.access.rotation == before || it.settings.accepts_old_key;
         let has_none = !self.state.backups.targets.values().any(is_in_use);
         each(&mut self.state.backups.targets, |target| {

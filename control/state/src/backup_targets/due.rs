@@ -131,9 +131,14 @@ impl Plan<'_> {
 
     /// The backup status of the city's state. Its backup counts for a scheduled run only after all other
     /// items have completed that run.
-    fn of_city(&self, others: &[ItemStanding]) -> Option<ItemStanding> {
-        let follows =
-            others.iter().map(|it| it.status.saved_index).fold(self.target.state_due_from, u64::max);
+    fn of_city(&self, name: &Name, others: &[ItemStanding]) -> Option<ItemStanding> {
+        // A new recovery code opens nothing in the target until the state is in its directory, so that backup waits for no other.
+        let directory = self.state.sending_directory(name);
+        let has_new_key =
+            directory.is_some() && self.repository.is_none_or(|it| !it.has_backups_in(directory));
+        let due_from = if has_new_key { u64::MAX } else { self.target.state_due_from };
+
+        let follows = others.iter().map(|it| it.status.saved_index).fold(due_from, u64::max);
         let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
         let turn = self.target.turn(self.now);
         let pending = others.iter().filter(|it| it.is_pending && it.has_worker).map(|it| &it.status);
@@ -144,7 +149,7 @@ impl Plan<'_> {
                 saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
             let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
                 && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
-            let ticket = city.ticket.filter(|_| *own < completed || is_late);
+            let ticket = city.ticket.filter(|_| *own < completed || is_late || has_new_key);
             city.ticket = ticket.map(|it| BackupTicket { turn: completed, ..it });
         }
         Some(city)
@@ -200,7 +205,7 @@ impl State {
     pub fn backup_standings(&self, target: &Name, now: Timestamp) -> Vec<ItemStanding> {
         let keys = self.repositories_of(target);
         let mut all: Vec<_> = keys.iter().flat_map(|key| self.project_standings(key, now)).collect();
-        let city = keys.last().and_then(|key| self.backup_plan(key, now)?.of_city(&all));
+        let city = keys.last().and_then(|key| self.backup_plan(key, now)?.of_city(target, &all));
         all.extend(city);
         all
     }

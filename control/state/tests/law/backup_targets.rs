@@ -237,25 +237,69 @@ fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
 }
 
 #[test]
-fn after_a_new_recovery_code_an_old_target_gets_only_one_more_state() {
+fn at_level_4_after_a_new_recovery_code_an_old_target_gets_only_one_more_state() {
     let mut world = city();
     nights(&mut world, 1);
     must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
     assert_eq!(work(&mut world), [SavedKind::City]);
     world.run(&format!("wait ms={DAY_MS}"));
     assert!(work(&mut world).is_empty() && find(&world, SavedKind::Volume, "scans").is_ok());
-    assert!(world.run("target-run").contains("--accept-old-key"));
+    assert!(world.run("target-run").contains("have stopped"));
     assert_eq!(world.state.deletion_hold(&nas()), None);
     must(&mut world, "target-add old-key=yes");
     assert!(work(&mut world).contains(&SavedKind::Volume));
     must(&mut world, "recovery-key z replaces=y\n deal 3 holders=a code=z former=2");
-    assert!(world.run("target-claim default").contains("--accept-old-key"));
+    assert!(world.run("target-claim default").contains("have stopped"));
     must(&mut world, "target-remove\n target-add");
     for key in world.state.repositories_of(&nas()) {
         assert_eq!(world.state.backup_tasks_due(&key, world.now()), [RepositoryTask::Index]);
     }
     must(&mut world, "target-remove\n target-add rotation=3");
     assert!(work(&mut world).contains(&SavedKind::Volume));
+}
+
+#[test]
+fn after_a_new_recovery_code_backups_continue_in_a_new_directory_and_the_old_ones_expire() {
+    let mut world = city();
+    must(&mut world, "update-node a protocol=5\n raise-level");
+    nights(&mut world, 2);
+
+    must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
+    assert_eq!(work(&mut world), [SavedKind::City]);
+    assert!(work(&mut world).is_empty());
+    assert_eq!(find(&world, SavedKind::Volume, "scans").map(|point| point.entry.directory), Ok(None));
+
+    // The second replacement falls into a run, which does not delay the state.
+    must(&mut world, "target-run\n recovery-key z replaces=y\n deal 3 holders=a code=z former=2");
+    let city = RepositoryKey { target: nas(), project: None };
+    assert_eq!(world.state.backups_due_in(&city, world.now()).len(), 1);
+    assert_eq!(work(&mut world), [SavedKind::Volume, SavedKind::Project, SavedKind::City]);
+    let newest = find(&world, SavedKind::Volume, "scans").expect("it is saved").entry.directory;
+    assert_eq!(newest.map(|directory| directory.rotation), Some(3));
+    assert_eq!(world.state.key_directories(&nas()).len(), 3);
+    assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
+
+    nights(&mut world, 3);
+    assert!(world.state.has_backups_with_old_key(&nas()));
+    nights(&mut world, 1);
+    assert!(!world.state.has_backups_with_old_key(&nas()));
+}
+
+#[test]
+fn a_target_that_level_4_left_with_an_old_key_gets_a_new_one_at_level_5() {
+    for choice in ["", "target-add old-key=yes"] {
+        let mut world = city();
+        nights(&mut world, 1);
+        must(&mut world, &format!("recovery-key y replaces=x\n deal 2 holders=a code=y\n {choice}"));
+        nights(&mut world, 1);
+        assert_eq!(world.state.sending_directory(&nas()), None);
+
+        must(&mut world, "update-node a protocol=5\n raise-level");
+        assert_eq!(world.state.run_hold(&nas(), world.now()), None);
+        assert!(work(&mut world).contains(&SavedKind::City));
+        nights(&mut world, 1);
+        assert!(find(&world, SavedKind::Volume, "scans").is_ok_and(|point| point.entry.directory.is_some()));
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! Tree ─▶ FUSE view ─▶ restic backup ─▶ TARGET/projects/ID ─▶ restic mount ─▶ Reader ─▶ Backup
 //!                                       TARGET/city
 //!                                       TARGET/recovery       has a public password, and identifies the target
+//!                                       TARGET/key-…/         has `projects` and `city` after each replacement of the recovery code
 //! ```
 //!
 //! # Guarantees

@@ -108,9 +108,17 @@ impl Repository {
         Self { path: path.to_owned(), key_hint, ..target.city(password) }
     }
 
-    /// The cache directory, in which restic has a subdirectory for each target.
+    pub fn name(&self) -> RepositoryName {
+        self.name
+    }
+
+    /// The cache directory, in which restic has a subdirectory for each target and key directory.
     pub(super) fn cache(&self) -> PathBuf {
-        self.target.access.workspace.cache.join(&self.path)
+        let cache = &self.target.access.workspace.cache;
+        match self.name.directory() {
+            Some(_) => cache.join(RepositoryName::new(None, self.name.project()).to_string()),
+            None => cache.join(&self.path),
+        }
     }
 
     pub(super) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
@@ -200,6 +208,17 @@ impl Repository {
                 if is_hidden { Err(Error::Hidden) } else { Ok(()) }
             }
             Backend::Sftp(_) | Backend::Rest { .. } => Ok(()),
+        }
+    }
+
+    /// Whether a backup has created the repository. Fails if the whole target is missing.
+    pub async fn exists(&self) -> Result<bool> {
+        match self.id(Intent::Read).await {
+            Err(Error::Missing) => {
+                self.explain_absence().await?;
+                self.target.confirm(Intent::Read).await.map(|()| false)
+            }
+            found => found.map(|_| true),
         }
     }
 

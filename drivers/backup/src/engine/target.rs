@@ -1,7 +1,7 @@
 //! The layout of a target, its identity, and its `recovery` repository.
 
 use data_encoding::BASE64;
-use scp_model::{Digest, ProjectId, Timestamp};
+use scp_model::{Digest, Timestamp, backup_target::KeyDirectory};
 
 use super::{
     Access, Error, FolderInfo, Repository, Result, SaveOptions, Snapshot, Tree, access::Backend, folder,
@@ -33,6 +33,9 @@ pub struct Probe {
 pub struct SealedBlob {
     pub label: String,
     pub sealed: Vec<u8>,
+    /// The directory of the repository `city` whose password is sealed.
+    pub directory: Option<KeyDirectory>,
+    pub time: Timestamp,
 }
 
 impl Target {
@@ -85,15 +88,11 @@ impl Target {
         self.repository(RepositoryName::City, password)
     }
 
-    pub fn project(&self, project: ProjectId, password: &str) -> Repository {
-        self.repository(RepositoryName::Project(project), password)
-    }
-
     pub fn recovery(&self) -> Repository {
         self.repository(RepositoryName::Recovery, RECOVERY_PASSWORD)
     }
 
-    fn repository(&self, name: RepositoryName, password: &str) -> Repository {
+    pub fn repository(&self, name: RepositoryName, password: &str) -> Repository {
         Repository {
             target: self.clone(),
             name,
@@ -139,9 +138,11 @@ impl Target {
 
     /// Adds an entry of a few KiB at most, even if its label exists. The entry is stored in the tags of an
     /// empty snapshot, so one command lists all entries, and removing one needs no prune.
-    pub async fn store_sealed(&self, blob: &SealedBlob, time: Timestamp) -> Result<()> {
-        let tags = vec![format!("label:{}", blob.label), format!("sealed:{}", BASE64.encode(&blob.sealed))];
-        let options = SaveOptions { tags, time, ..SaveOptions::default() };
+    pub async fn store_sealed(&self, blob: &SealedBlob) -> Result<()> {
+        let mut tags =
+            vec![format!("label:{}", blob.label), format!("sealed:{}", BASE64.encode(&blob.sealed))];
+        tags.extend(blob.directory.map(|directory| format!("directory:{directory}")));
+        let options = SaveOptions { tags, time: blob.time, ..SaveOptions::default() };
         self.recovery().save(Tree::new(serde_json::Value::Null), &options).await.map(drop)
     }
 
@@ -151,7 +152,13 @@ impl Target {
         let snapshots = if listing.snapshots.is_empty() { listing.all()? } else { listing.snapshots };
         let blob = |snapshot: &Snapshot| {
             let sealed = BASE64.decode(snapshot.tag("sealed")?.as_bytes()).ok()?;
-            Some(SealedBlob { label: snapshot.tag("label")?.to_owned(), sealed })
+            let directory = snapshot.tag("directory").and_then(KeyDirectory::parse);
+            Some(SealedBlob {
+                label: snapshot.tag("label")?.to_owned(),
+                sealed,
+                directory,
+                time: snapshot.time,
+            })
         };
         Ok(snapshots.iter().filter_map(blob).collect())
     }

@@ -200,14 +200,23 @@ async fn a_target_belongs_to_one_city_and_is_not_created_again_when_it_is_unmoun
     assert_eq!(Target::new(access, Digest::default()).probe().await, Err(Error::Replaced));
     assert_eq!(target.probe().await.unwrap().folder.unwrap().medium, Medium::OwnDisk);
 
-    let blob = SealedBlob { label: "code".into(), sealed: vec![0, 255] };
-    target.store_sealed(&blob, TIME).await.unwrap();
+    let directory = Some(scp_model::backup_target::KeyDirectory { since: TIME, rotation: 2 });
+    let blob = SealedBlob {
+        label: "code".into(),
+        sealed: vec![0, 255],
+        directory,
+        time: Timestamp(1_800_000_000_000),
+    };
+    target.store_sealed(&blob).await.unwrap();
     assert_eq!(target.list_sealed().await, Ok(vec![blob]));
     target.remove_sealed("code").await.unwrap();
     assert_eq!(target.list_sealed().await, Ok(Vec::new()));
 
-    let project = target.project(PROJECT, "another secret");
+    let project =
+        target.repository(crate::rest::RepositoryName::new(directory, Some(PROJECT)), "another secret");
+    assert_eq!(project.exists().await, Ok(false));
     project.save(sample(1), &after(None)).await.unwrap();
+    assert_eq!(project.exists().await, Ok(true));
     project.erase().await.unwrap();
     assert!(packs(&dir, &project.name.to_string()).is_empty());
 

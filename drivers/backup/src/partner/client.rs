@@ -58,10 +58,8 @@ impl PartnerStorage {
     }
 
     async fn send(&self, request: RepositoryRequest) -> Result<RepositoryReply> {
-        let disclosed = request.adds_to().map(|repository| match repository {
-            RepositoryName::Project(id) => Subject::Project(id),
-            RepositoryName::Recovery | RepositoryName::City => Subject::City,
-        });
+        let disclosed =
+            request.adds_to().map(|repository| repository.project().map_or(Subject::City, Subject::Project));
         let _permit = self.window.acquire().await.map_err(failed)?;
         let reply = self.partner.ask(VaultRequest::Repository(request), disclosed.as_slice()).await?;
         let VaultReply::Repository(reply) = reply else { return Err(unexpected()) };
@@ -82,9 +80,10 @@ impl PartnerStorage {
                 Ok(Some((size, bytes)))
             }
             RepositoryReply::Missing => Ok(None),
-            RepositoryReply::Part { .. } | RepositoryReply::Done | RepositoryReply::Page { .. } => {
-                Err(unexpected())
-            }
+            RepositoryReply::Part { .. }
+            | RepositoryReply::Done
+            | RepositoryReply::Page { .. }
+            | RepositoryReply::Directories(_) => Err(unexpected()),
         }
     }
 }

@@ -12,8 +12,6 @@ pub use scp_model::vault::protocol::repository::EXPORT_HEADER;
 
 use crate::rest::{FileKind, RepositoryFile, RepositoryName};
 
-const REPOSITORIES: [RepositoryName; 2] = [RepositoryName::Recovery, RepositoryName::City];
-
 /// Unpacks an export into a new or empty folder, which is then a folder target. It writes only regular files with restic's names, and
 /// no more bytes than it reads. restic authenticates their contents. After an error, the caller removes the folder.
 /// Files that reached the partner after `as_of` are skipped, except the configs, which cannot be replaced.
@@ -36,6 +34,7 @@ pub fn unpack(
     }
     make_private_dir(folder)?;
     let (mut archive, mut limit) = (tar::Archive::new(export), as_of);
+    let mut repositories = vec![RepositoryName::Recovery];
     for entry in archive.entries()?.raw(true) {
         let mut entry = entry.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
@@ -45,8 +44,11 @@ pub fn unpack(
         }
         let file = RepositoryFile::parse(&name);
         let file =
-            file.filter(|it| REPOSITORIES.contains(&it.repository) && entry.header().entry_type().is_file());
+            file.filter(|it| it.repository.project().is_none() && entry.header().entry_type().is_file());
         let file = file.ok_or_else(|| invalid("contains an unexpected file"))?;
+        if !repositories.contains(&file.repository) {
+            repositories.push(file.repository);
+        }
         if let Some(as_of) = as_of
             && file.kind != FileKind::Config
             && entry.header().mtime()? > as_of.0 / 1000
@@ -59,7 +61,11 @@ pub fn unpack(
             return Err(invalid("is truncated"));
         }
     }
-    for repository in REPOSITORIES {
+
+    if repositories.len() < 2 {
+        return Err(invalid("is truncated"));
+    }
+    for repository in repositories {
         if !folder.join(repository.config().to_string()).try_exists()? {
             return Err(invalid("is truncated"));
         }

@@ -6,7 +6,7 @@ use scp_host::file::{found, ignore_missing, names, parsed_names, sync_dir};
 use scp_model::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::store::{HIDDEN, RETENTION, STAGED, TARGET, USED, modified, remove};
+use super::store::{HIDDEN, RETENTION, STAGED, TARGET, USED, key_directories, modified, remove};
 use crate::{
     rest::RepositoryName,
     vault::store::{Limits, Store},
@@ -88,24 +88,31 @@ impl Expiry<'_> {
         let Some(retention) = Retention::load(self.root)? else { return Ok(()) };
         let idle_s = keep_s_max.unwrap_or(retention.keep_s_max).max(retention.lock_s_of(Timestamp(0)));
         self.remove_renamed()?;
-        let projects = parsed_names(&self.root.join("projects"))?.into_iter().map(RepositoryName::Project);
-        for repository in projects.chain([RepositoryName::City, RepositoryName::Recovery]) {
-            let dir = self.root.join(repository.to_string());
-            self.remove_files(&dir, &retention)?;
-            // Keep the recovery repository as long as the city repository exists. It is rarely used and so
-            // looks idle, but the city repository cannot be opened without it.
-            if repository == RepositoryName::Recovery
-                && self.root.join(RepositoryName::City.to_string()).try_exists()?
-            {
-                continue;
+
+        let mut has_city = false;
+        for directory in key_directories(self.root)?.into_iter().map(Some).chain([None]) {
+            let top = directory.map_or_else(|| self.root.to_owned(), |name| self.root.join(name.to_string()));
+            for project in parsed_names(&top.join("projects"))?.into_iter().map(Some).chain([None]) {
+                let dir = self.root.join(RepositoryName::new(directory, project).to_string());
+                self.remove_files(&dir, &retention)?;
+                self.remove_idle(&dir, idle_s)?;
+                has_city |= project.is_none() && dir.try_exists()?;
             }
-            self.when_older(&dir.join(USED), idle_s, |_| {
-                fs::rename(&dir, self.root.join(EXPIRED))?;
-                sync_dir(self.root)
-            })?;
-            self.remove_renamed()?;
         }
-        Ok(())
+
+        // Keep the recovery repository as long as a city repository exists. It is rarely used and so
+        // looks idle, but a city repository cannot be opened without it.
+        let recovery = self.root.join(RepositoryName::Recovery.to_string());
+        self.remove_files(&recovery, &retention)?;
+        if has_city { Ok(()) } else { self.remove_idle(&recovery, idle_s) }
+    }
+
+    fn remove_idle(&self, dir: &Path, idle_s: u64) -> io::Result<()> {
+        self.when_older(&dir.join(USED), idle_s, |_| {
+            fs::rename(dir, self.root.join(EXPIRED))?;
+            sync_dir(self.root)
+        })?;
+        self.remove_renamed()
     }
 
     fn remove_files(&self, dir: &Path, retention: &Retention) -> io::Result<()> {

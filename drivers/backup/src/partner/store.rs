@@ -21,6 +21,7 @@ use std::{
 use scp_host::file::{found, ignore_missing, names, replace, sync_dir};
 use scp_model::{
     Digest, Name, Timestamp,
+    backup_target::KeyDirectory,
     vault::protocol::{
         CHUNK_BYTES,
         repository::{FilePart, RepositoryReply, RepositoryRequest},
@@ -47,6 +48,13 @@ pub(super) const PAGE_FILES: usize = 1000;
 const EXEMPT_LOCKS_MAX: usize = 32;
 /// Limits a repository's index files, relative to its packs, once the quota is used up.
 const PACK_BYTES_PER_INDEX_BYTE: u64 = 16;
+
+/// The key directories of the target at `root`, oldest first.
+pub(super) fn key_directories(root: &Path) -> io::Result<Vec<KeyDirectory>> {
+    let mut directories: Vec<_> = names(root)?.iter().filter_map(|name| KeyDirectory::parse(name)).collect();
+    directories.sort_unstable();
+    Ok(directories)
+}
 
 /// One city's repositories, for the duration of a request.
 pub(crate) struct HostedTarget<'a> {
@@ -76,6 +84,9 @@ impl<'a> HostedTarget<'a> {
             RepositoryRequest::Commit(part) => self.change(|used| self.commit(part, used)),
             RepositoryRequest::Delete(file) => self.change(|used| self.delete(*file, used)),
             RepositoryRequest::Revive(repository) => self.change(|used| self.revive(*repository, used)),
+            RepositoryRequest::ListDirectories => {
+                key_directories(&self.root).map(RepositoryReply::Directories)
+            }
         }
     }
 

@@ -289,7 +289,13 @@ impl Catalog {
     }
 
     /// Counts the unexpired files among `names` that this catalog lacks.
-    pub(super) fn count_lacking(&self, names: BTreeSet<String>, now: Timestamp, current: Period, kept: &KeptMoments) -> usize {
+    pub(super) fn count_lacking(
+        &self,
+        names: BTreeSet<String>,
+        now: Timestamp,
+        current: Period,
+        kept: &KeptMoments,
+    ) -> usize {
         let all = Self { names: &self.names | &names };
         let expired = all.expired(now, current, kept);
         names.into_iter().filter(|it| !self.names.contains(it) && !expired.contains(it.as_str())).count()
@@ -299,7 +305,8 @@ impl Catalog {
     fn files_of_moment(&self, at: Timestamp) -> Vec<String> {
         let Some((full, done)) = self.fulls().rfind(|(_, done)| *done <= at) else { return Vec::new() };
         let reach = self.reach(full);
-        let proof = self.checkpoints().find(|checkpoint| time_of(checkpoint) >= at && number_of(checkpoint) <= reach);
+        let proof =
+            self.checkpoints().find(|checkpoint| time_of(checkpoint) >= at && number_of(checkpoint) <= reach);
 
         let logs = self.logs_between(number_of(full), proof.map_or(reach, number_of));
         let files = logs.into_iter().chain(proof).chain([full]).map(str::to_owned);
@@ -476,7 +483,10 @@ pub(super) mod tests {
             Err(Refusal::TooEarly { first: minute(8) })
         );
         assert_eq!(
-            all.expired(minute(10), current, &KeptMoments::new()).into_iter().map(time_of).collect::<Vec<_>>(),
+            all.expired(minute(10), current, &KeptMoments::new())
+                .into_iter()
+                .map(time_of)
+                .collect::<Vec<_>>(),
             [minute(6)]
         );
     }
@@ -487,7 +497,10 @@ pub(super) mod tests {
             [(1, 5), (2, 6), (3, 9), (4, 9), (61, 9)].map(|(at, number)| checkpoint(at, number)).concat();
         let all = catalog(&[full(0, 5), log(2, 5, 6), log(3, 8, 9), marks]);
         assert_eq!(
-            all.expired(minute(62), Period::default(), &KeptMoments::new()).into_iter().map(time_of).collect::<Vec<_>>(),
+            all.expired(minute(62), Period::default(), &KeptMoments::new())
+                .into_iter()
+                .map(time_of)
+                .collect::<Vec<_>>(),
             [minute(1), minute(3)]
         );
     }
@@ -495,13 +508,17 @@ pub(super) mod tests {
     #[test]
     fn a_kept_moment_stays_restorable_and_the_log_after_it_is_no_gap() {
         let needed = [full(10, 5), log(12, 5, 8), log(21, 8, 9), checkpoint(21, 9)].concat();
-        let others = [checkpoint(12, 8), log(30, 9, 12), checkpoint(30, 12), full(DAY, 12), log(DAY + 5, 12, 20)].concat();
+        let others =
+            [checkpoint(12, 8), log(30, 9, 12), checkpoint(30, 12), full(DAY, 12), log(DAY + 5, 12, 20)]
+                .concat();
         let recent = [full(2 * DAY, 20), log(2 * DAY + 5, 20, 22), checkpoint(400 * DAY, 22)].concat();
         let all = catalog(&[needed.clone(), others, recent.clone()]);
         let kept = KeptMoments::from([(minute(20), Period::default())]);
 
         let expired = all.expired(minute(400 * DAY), Period::default(), &kept);
-        let left = Catalog { names: all.names.iter().filter(|name| !expired.contains(name.as_str())).cloned().collect() };
+        let left = Catalog {
+            names: all.names.iter().filter(|name| !expired.contains(name.as_str())).cloned().collect(),
+        };
         assert_eq!(left.names, catalog(&[needed, recent]).names);
         assert_eq!(planned(&left, Some(20)), Ok((vec![5, 8, 9], Some(9))));
         assert!(planned(&left, Some(25)).is_err() && !left.has_gap(0, 22));
@@ -514,7 +531,12 @@ pub(super) mod tests {
     fn a_new_holder_lacks_the_history_until_that_has_expired() {
         let lacking = |now| {
             let old = catalog(&[full(10, 5), log(12, 5, 8), full(DAY, 8)]);
-            catalog(&[full(DAY, 8)]).count_lacking(old.names, minute(now), Period::default(), &KeptMoments::new())
+            catalog(&[full(DAY, 8)]).count_lacking(
+                old.names,
+                minute(now),
+                Period::default(),
+                &KeptMoments::new(),
+            )
         };
         assert_eq!([2 * DAY, 9 * DAY].map(lacking), [3, 0]);
     }

@@ -226,7 +226,12 @@ impl Vaults {
         // reach the other backup server.
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
         let listed = join_all(others.into_iter().map(|it| timeout(HINTED_WITHIN, self.list(it, id)))).await;
-        Ok(union(listed.iter().flatten().flatten()).count_lacking(own.names, now(), spec.period(), &spec.moments_to_keep()))
+        Ok(union(listed.iter().flatten().flatten()).count_lacking(
+            own.names,
+            now(),
+            spec.period(),
+            &spec.moments_to_keep(),
+        ))
     }
 
     pub(super) async fn put(

@@ -176,7 +176,12 @@ impl Member {
     pub(super) fn backup_spec(&self, order: &EnsureMember) -> backup::BackupSpec {
         let others = order.peers.iter().map(|peer| (peer.node, false));
         let members = others.chain([(self.place.me, true)]).collect();
-        backup::BackupSpec { members, full_after: order.full_after, kept_moments: order.kept_moments.clone(), rehearsal: None }
+        backup::BackupSpec {
+            members,
+            full_after: order.full_after,
+            kept_moments: order.kept_moments.clone(),
+            rehearsal: None,
+        }
     }
 
     /// Warns early of a filling disk, and stops writes before they cause damage.

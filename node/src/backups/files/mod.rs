@@ -119,10 +119,9 @@ impl FileReader {
         progress: &'a Notify,
     ) -> Result<(Volumes<'a>, Vec<Disk>)> {
         let open = self.backups.open_to_restore(&request.repository).await?;
-        let reader = open.connection.run(open.repository.reader()).await?;
         let (mut opened, mut disks) = (Vec::new(), Vec::new());
         for group in request.volumes.chunk_by(same_snapshot) {
-            let backup = open.connection.run(reader.open(group[0].snapshot)).await?;
+            let backup = open.open(group[0].snapshot).await?;
             for volume in group {
                 // Skip a disk that was never placed on a server: it has no data in the backup.
                 let Some(map) = backup.manifest().volumes.get(&volume.id) else { continue };

@@ -10,7 +10,7 @@ use scp_state::State;
 
 use super::{HOST_UNREACHABLE, NO_QUORUM, VaultError, Vaults, failed};
 
-/// Part of release 0.3's reply to a request that it does not know.
+/// Part of an older release's reply to a request that it does not know.
 const UNKNOWN_REQUEST: &str = "payload is malformed";
 
 impl Vaults {
@@ -50,7 +50,7 @@ impl Partner for TargetLink {
         // Recognise the partner's errors by their text, because the released protocol has no error codes for them.
         self.vaults.ask(&self.partner, &request).await.map_err(|error| match error {
             VaultError::Failed(why) if why.contains(UNKNOWN_REQUEST) => failed(format!(
-                "{} runs release 0.3, which cannot store this release's backups. Ask its administrator to upgrade. Until then, back \
+                "{} runs an older release, which cannot store these backups. Ask its administrator to upgrade. Until then, back \
                  up elsewhere: scpctl backup target add --help",
                 self.partner
             )),

@@ -94,11 +94,11 @@ export const texts = {
     "Este es otro código de recuperación.",
     "Αυτός είναι άλλος κωδικός ανάκτησης.",
   ],
-  "Backups to the existing targets stop: add a target in an empty location. The old code still opens existing data, and new data gets new keys.":
+  "Backups continue with a new key and password, and the next run sends everything again. The old code still opens existing data, and new data gets new keys.":
     [
-      "As cópias para os destinos existentes param: adicione um destino num local vazio. O código antigo continua a abrir os dados existentes, e os novos recebem novas chaves.",
-      "Las copias a los destinos existentes se detienen: añada un destino en una ubicación vacía. El código anterior sigue abriendo los datos existentes, y los nuevos reciben claves nuevas.",
-      "Τα αντίγραφα προς τους υπάρχοντες προορισμούς σταματούν: προσθέστε προορισμό σε κενή τοποθεσία. Ο παλιός κωδικός ανοίγει ακόμη τα υπάρχοντα δεδομένα, και τα νέα παίρνουν νέα κλειδιά.",
+      "As cópias continuam com nova chave e nova palavra-passe, e a próxima execução envia tudo de novo. O código antigo continua a abrir os dados existentes, e os novos recebem novas chaves.",
+      "Las copias continúan con una clave y una contraseña nuevas, y la próxima ejecución lo envía todo de nuevo. El código anterior sigue abriendo los datos existentes, y los nuevos reciben claves nuevas.",
+      "Τα αντίγραφα συνεχίζονται με νέο κλειδί και νέο κωδικό πρόσβασης, και η επόμενη εκτέλεση στέλνει ξανά τα πάντα. Ο παλιός κωδικός ανοίγει ακόμη τα υπάρχοντα δεδομένα, και τα νέα παίρνουν νέα κλειδιά.",
     ],
   "Write the code on paper, store it away from the servers, and type it below. Older backups still need the old code.":
     [

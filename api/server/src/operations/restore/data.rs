@@ -45,7 +45,7 @@ pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(600);
 /// Restoring a volume fails after this many consecutive tries without progress. Each try starts a new volume head.
 const HEADS_MAX: u32 = 5;
 
-/// A repository that is open on this node. All its backups share one process of restic.
+/// A repository that is open on this node. All its backups of one key share one process of restic.
 pub struct Repository(Arc<dyn BackupReader>);
 
 /// A backup that is open on this node.

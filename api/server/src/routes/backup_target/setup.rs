@@ -157,7 +157,7 @@ fn settings(
         at_minute: body.at_minute.unwrap_or(base.at_minute),
         retention: retention.map_err(|it| invalid("keep", it))?,
         is_paused: body.paused.unwrap_or(base.is_paused),
-        accepts_old_key: body.accept_old_key.unwrap_or(base.accepts_old_key),
+        accepts_old_key: base.accepts_old_key && call.state.level < Level::FIFTH,
     })
 }
 

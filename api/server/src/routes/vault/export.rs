@@ -1,4 +1,4 @@
-//! Streams a partner city's repositories `recovery` and `city`, with their hidden files, from the node that hosts them.
+//! Streams a partner city's repository `recovery` and each `city`, with their hidden files, from the node that hosts them.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use scp_cluster::{
         },
     },
 };
-use scp_model::{Level, Name, NodeId, Timestamp};
+use scp_model::{Level, Name, NodeId, Timestamp, backup_target::KeyDirectory};
 
 use super::{hosted, unexpected};
 use crate::{Server, call::Call, v1::Problem};
@@ -36,7 +36,7 @@ pub(super) struct Export {
 }
 
 impl Export {
-    /// Finds the files to export. Returns `None` if a repository had no snapshot by the requested time.
+    /// Finds the files to export. Returns `None` if the target had no backup of the state by the requested time.
     pub(super) async fn find(
         call: &Call,
         city: &str,
@@ -48,25 +48,33 @@ impl Export {
         let (city, node) = hosted(call, city)?;
         let source = Source { server: call.server.clone(), node, city, view: View::History { to } };
         let (mut files, mut stored_at) = (Vec::new(), Timestamp(0));
-        for repository in [RepositoryName::Recovery, RepositoryName::City] {
+        let later = if call.state.level < Level::FIFTH { Vec::new() } else { source.directories().await? };
+        let later = later.into_iter().map(|directory| RepositoryName::Later(directory, None));
+
+        for repository in [RepositoryName::Recovery, RepositoryName::City].into_iter().chain(later) {
             for kind in KINDS {
                 let entries = source.list(repository, kind).await?;
                 if kind == FileKind::Snapshot {
-                    let Some(newest) = entries.iter().map(|it| it.stored_at).max() else { return Ok(None) };
+                    let Some(newest) = entries.iter().map(|it| it.stored_at).max() else { break };
                     stored_at = stored_at.max(newest);
                 }
                 files
                     .extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size, it.stored_at)));
             }
         }
-        Ok(Some(Self { source, files, to, stored_at }))
+
+        let has_recovery = files.iter().any(|(file, ..)| file.repository == RepositoryName::Recovery);
+        let export = Self { source, files, to, stored_at };
+        Ok((has_recovery && export.states() > 0).then_some(export))
     }
 
     /// The number of backups of the city's state.
     pub(super) fn states(&self) -> usize {
         self.files
             .iter()
-            .filter(|(it, ..)| *it == RepositoryName::City.file(FileKind::Snapshot, it.name))
+            .filter(|(file, ..)| {
+                file.kind == FileKind::Snapshot && file.repository != RepositoryName::Recovery
+            })
             .count()
     }
 
@@ -105,6 +113,14 @@ impl Source {
             return Err(unexpected());
         };
         Ok(reply)
+    }
+
+    async fn directories(&self) -> Result<Vec<KeyDirectory>, Problem> {
+        let RepositoryReply::Directories(directories) = self.send(RepositoryRequest::ListDirectories).await?
+        else {
+            return Err(unexpected());
+        };
+        Ok(directories)
     }
 
     async fn list(&self, repository: RepositoryName, kind: FileKind) -> Result<Vec<FileEntry>, Problem> {

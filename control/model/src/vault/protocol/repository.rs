@@ -7,9 +7,9 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, ProjectId, Timestamp};
+use crate::{Digest, ProjectId, Timestamp, backup_target::KeyDirectory};
 
-/// The first line of an export. A tar of the repositories `recovery` and `city` follows, each with its config last.
+/// The first line of an export. A tar of the repository `recovery` and of each `city` follows, each with its config last.
 pub const EXPORT_HEADER: &str = "scp-backup-repositories 1\n";
 
 /// A repository's name. Its text form is the repository's path in the target.
@@ -18,17 +18,45 @@ pub enum RepositoryName {
     Recovery,
     City,
     Project(ProjectId),
+    /// A project's repository, or the city's, after a replacement of the recovery code.
+    Later(KeyDirectory, Option<ProjectId>),
 }
 
 impl RepositoryName {
+    /// The repository of a project, or of the city, in a directory or at the target's top.
+    pub fn new(directory: Option<KeyDirectory>, project: Option<ProjectId>) -> Self {
+        match directory {
+            Some(directory) => Self::Later(directory, project),
+            None => project.map_or(Self::City, Self::Project),
+        }
+    }
+
+    pub fn directory(self) -> Option<KeyDirectory> {
+        match self {
+            Self::Later(directory, _) => Some(directory),
+            Self::Recovery | Self::City | Self::Project(_) => None,
+        }
+    }
+
+    pub fn project(self) -> Option<ProjectId> {
+        match self {
+            Self::Project(id) => Some(id),
+            Self::Later(_, project) => project,
+            Self::Recovery | Self::City => None,
+        }
+    }
+
     /// Splits a path in a target into its repository and the rest.
     pub fn split(path: &str) -> Option<(Self, &str)> {
-        match path.split_once('/')? {
-            ("recovery", rest) => Some((Self::Recovery, rest)),
-            ("city", rest) => Some((Self::City, rest)),
+        let (first, rest) = path.split_once('/')?;
+        let directory = KeyDirectory::parse(first);
+
+        match if directory.is_some() { rest.split_once('/')? } else { (first, rest) } {
+            ("recovery", rest) if directory.is_none() => Some((Self::Recovery, rest)),
+            ("city", rest) => Some((Self::new(directory, None), rest)),
             ("projects", rest) => {
                 let (id, rest) = rest.split_once('/')?;
-                Some((Self::Project(id.parse().ok()?), rest))
+                Some((Self::new(directory, Some(id.parse().ok()?)), rest))
             }
             _ => None,
         }
@@ -49,6 +77,7 @@ impl fmt::Display for RepositoryName {
             Self::Recovery => f.write_str("recovery"),
             Self::City => f.write_str("city"),
             Self::Project(id) => write!(f, "projects/{id}"),
+            Self::Later(directory, project) => write!(f, "{directory}/{}", Self::new(None, *project)),
         }
     }
 }
@@ -163,6 +192,8 @@ pub enum RepositoryRequest {
     Delete(RepositoryFile),
     /// Undeletes all of the repository's files that `Delete` has hidden.
     Revive(RepositoryName),
+    /// Lists the target's key directories, oldest first.
+    ListDirectories,
 }
 
 impl RepositoryRequest {
@@ -177,7 +208,8 @@ impl RepositoryRequest {
             | Self::List { .. }
             | Self::Read { .. }
             | Self::Delete(_)
-            | Self::Revive(_) => None,
+            | Self::Revive(_)
+            | Self::ListDirectories => None,
         }
     }
 }
@@ -196,4 +228,5 @@ pub enum RepositoryReply {
         bytes: Bytes,
     },
     Missing,
+    Directories(Vec<KeyDirectory>),
 }

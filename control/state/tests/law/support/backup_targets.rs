@@ -24,6 +24,7 @@ pub fn entry(world: &World, item: Subject) -> CatalogEntry {
         snapshot: Digest(Sha256::digest(world.state.index.to_le_bytes()).into()),
         backup,
         added_bytes: 1,
+        directory: world.state.sending_directory(&nas()),
     }
 }
 

@@ -16,7 +16,7 @@ SYSTEM_DISK_MIB=1792
 DATA_DISK=100G
 HOST=www.agueda.example
 
-before_disaster() { phases found create_services write_first_records add_target write_more_records back_up note_city undelete attack; }
+before_disaster() { phases found create_services write_first_records add_target replace_code write_more_records back_up note_city undelete attack; }
 after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks prove; }
 
 phases() { local phase && for phase; do echo "--- $phase, after $SECONDS s" >&2 && $phase; done; }
@@ -139,6 +139,12 @@ add_target() {
     local start=$SECONDS
     json backup target add nas "${ADDRESS[@]}" --keep 30d --wait | jq -er .password >backup-password
     figure first_backup_s $((SECONDS - start))
+}
+# The second backup and the rebuild use the repositories of the new key.
+replace_code() {
+    json encryption replace-code --yes | jq -er .recovery_code >recovery-code
+    scpctl backup target password nas >>backup-password
+    scpctl backup target run nas --wait
 }
 back_up() {
     local start=$SECONDS

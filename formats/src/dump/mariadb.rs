@@ -2,7 +2,7 @@
 
 use super::{Action, Report, lexer::Kind, statement::Statement};
 
-const OLD_DATABASE: &str = "left out the old database's name and settings";
+const OLD_DATABASE: &str = "left out the old database's name and tuning";
 
 /// Features that an import leaves out, each with the patterns of its SQL statements.
 const OMITTED: [(&str, &[&str]); 3] = [

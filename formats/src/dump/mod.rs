@@ -23,6 +23,7 @@ mod program;
 mod region;
 mod roles;
 pub(crate) mod script;
+mod settings;
 mod statement;
 #[cfg(test)]
 mod tests;
@@ -86,6 +87,8 @@ pub struct Report {
     pub digest: Digest,
     pub creates_tables: bool,
     pub region: Region,
+    /// The PostgreSQL settings that the application relies on, each as the text that follows `SET`, by name.
+    pub settings: BTreeMap<String, String>,
     /// The roles that must exist before the SQL runs.
     pub roles: Roles,
 }
@@ -177,6 +180,7 @@ pub fn translate_sql(
         has_content: false,
         hasher: Sha256::new(),
         regions: Regions::default(),
+        settings: settings::SessionSettings::default(),
     };
     while translation.step()? {}
     translation.finish()
@@ -197,6 +201,7 @@ struct Translation<'a> {
     has_content: bool,
     hasher: Sha256,
     regions: Regions,
+    settings: settings::SessionSettings,
 }
 
 impl Translation<'_> {
@@ -265,7 +270,7 @@ impl Translation<'_> {
     }
 
     fn select(&mut self, database: String) {
-        self.report.note("left out the old database's name and settings");
+        self.report.note("left out the old database's name and tuning");
         self.database = Some(database);
     }
 
@@ -315,6 +320,9 @@ impl Translation<'_> {
         let mut statement = Statement::new(text, syntax);
         self.endings.see_statement(&statement, line);
         self.regions.see_database(&statement);
+        if syntax.engine == Engine::Postgres {
+            self.settings.see(&statement);
+        }
         if syntax.engine == Engine::MariaDb && self.is_in_wanted_database() {
             self.regions.see_table(&statement);
         }
@@ -391,8 +399,10 @@ impl Translation<'_> {
         if !self.has_content && !self.endings.has_seen_ending() {
             return Err(DumpError::Empty);
         }
-        let region = self.regions.of(self.options.only.as_ref().or(self.databases.first()));
-        Ok(Report { digest: Digest(self.hasher.finalize().into()), region, ..self.report })
+        let selected = self.options.only.as_ref().or(self.databases.first());
+        let region = self.regions.of(selected);
+        let settings = self.settings.of(selected, self.report.roles.owner());
+        Ok(Report { digest: Digest(self.hasher.finalize().into()), region, settings, ..self.report })
     }
 }
 

@@ -18,7 +18,7 @@ const OMITTED: [(&str, &[&str]); 7] = [
     ),
     ("left out the passwords and attributes of roles", &["CREATE|ALTER|DROP ROLE|USER|GROUP"]),
     (
-        "left out the old database's name and settings",
+        "left out the old database's name and tuning",
         &[
             "CREATE|ALTER|DROP DATABASE",
             "COMMENT ON DATABASE|ROLE|TABLESPACE",

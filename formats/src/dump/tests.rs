@@ -266,6 +266,26 @@ fn a_dump_states_the_sort_order_and_the_time_zone_of_its_database() {
 }
 
 #[test]
+fn the_settings_that_an_application_relies_on_are_found() {
+    let owned = "ALTER TABLE t OWNER TO app;";
+    for (sql, expected) in [
+        ("ALTER DATABASE a SET \"DateStyle\" TO 'ISO, DMY';", r#""datestyle" TO E'ISO, DMY'"#),
+        ("ALTER DATABASE a SET search_path TO 'it''s', public;", r#""search_path" TO E'it''s', E'public'"#),
+        (
+            "ALTER ROLE app SET search_path TO b; ALTER DATABASE a SET search_path TO c;",
+            r#""search_path" TO E'b'"#,
+        ),
+        ("ALTER ROLE app IN DATABASE a SET \"town.code\" TO '7';", r#""town.code" TO E'7'"#),
+        ("CREATE SCHEMA app;", r#""search_path" TO E'app', E'public'"#),
+        ("ALTER ROLE other SET search_path TO b; ALTER DATABASE a SET synchronous_commit TO off;", ""),
+        ("ALTER DATABASE other SET search_path TO b;\n\\connect a\nDO 1;", ""),
+    ] {
+        let settings = report(&format!("{sql}\n{owned}"), Postgres).settings;
+        assert_eq!(settings.into_values().collect::<String>(), expected, "{sql}");
+    }
+}
+
+#[test]
 fn all_roles_but_the_owner_are_restricted_to_their_grants() {
     let dump =
         "GRANT reports TO ana; GRANT app TO admin; ALTER TABLE t OWNER TO app; ALTER VIEW v OWNER TO \"Etl\";

@@ -106,6 +106,9 @@ impl Load {
             import.say_restricted(&report.roles);
         }
 
+        if loaded == Loaded::IntoEmpty && self.purpose != Purpose::Restore {
+            import.adopt_settings(&report)?;
+        }
         let region = import.dump_region(&report.region, loaded == Loaded::IntoEmpty)?;
         let refused_settings =
             if self.purpose == Purpose::Restore { apply_settings(target)? } else { Vec::new() };

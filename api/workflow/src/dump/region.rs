@@ -1,7 +1,7 @@
-//! Gives an empty database the sort order and the time zone of its dump, unless its owner has chosen them.
+//! Gives an empty database the sort order, the time zone and the settings of its dump, unless its owner has chosen them.
 
 use scp_client::v1::{Database, DatabaseChange};
-use scp_package::dump::{Engine, Region, SortOrder};
+use scp_package::dump::{Engine, Region, Report, SortOrder};
 use serde::{Deserialize, Serialize};
 
 use super::{Login, Purpose, send::Import};
@@ -43,6 +43,20 @@ impl Import<'_> {
                 "warning: {} cannot take the dump's sort order, and keeps its own",
                 login.title()
             ));
+        }
+        Ok(())
+    }
+
+    /// Gives a PostgreSQL database the search path, the date style and the like that its application had.
+    pub(super) fn adopt_settings(&self, report: &Report) -> Result<()> {
+        let login = self.target.login;
+        for (name, setting) in &report.settings {
+            let is_set =
+                self.target.attempt(&format!("ALTER DATABASE \"{}\" SET {setting}", login.database))?;
+            self.target.context.say(&match is_set {
+                true => format!("  kept: the setting {name:?}"),
+                false => format!("warning: {} cannot take the dump's setting {name:?}", login.title()),
+            });
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 CREATE DATABASE registry WITH TEMPLATE = template0 ENCODING = 'UTF8' LOCALE_PROVIDER = libc LOCALE = 'sv_SE.UTF-8';
 ALTER DATABASE registry OWNER TO oldapp;
 ALTER DATABASE registry SET "TimeZone" TO 'Europe/Stockholm';
+ALTER DATABASE registry SET "DateStyle" TO 'ISO, DMY';
+ALTER ROLE oldapp IN DATABASE registry SET search_path TO 'archive', 'public';
 \connect registry
 SELECT pg_catalog.set_config('search_path', '', false);
 CREATE UNLOGGED TABLE public.resident (name text NOT NULL, department text NOT NULL);

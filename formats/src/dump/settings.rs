@@ -1,0 +1,96 @@
+//! Finds the settings of a PostgreSQL dump's database that change what its application's statements mean.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::statement::Statement;
+
+/// Names with a dot belong to the application or an extension, and are kept too. The time zone is [the region's](super::region).
+const KEPT: [&str; 15] = [
+    "array_nulls",
+    "backslash_quote",
+    "bytea_output",
+    "datestyle",
+    "default_text_search_config",
+    "default_transaction_isolation",
+    "extra_float_digits",
+    "intervalstyle",
+    "lc_monetary",
+    "lc_numeric",
+    "lc_time",
+    SEARCH_PATH,
+    "standard_conforming_strings",
+    "transform_null_equals",
+    "xmloption",
+];
+const SEARCH_PATH: &str = "search_path";
+/// In a search path, the schema that is named like the session's user.
+const OWN_SCHEMA: &str = "$user";
+
+/// To whom a setting applies; `None` stands for all. The order of the fields makes a role's setting override a database's.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Audience {
+    role: Option<String>,
+    database: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct SessionSettings {
+    /// Each setting's list of values.
+    stated: BTreeMap<Audience, BTreeMap<String, Vec<String>>>,
+    schemas: BTreeSet<String>,
+}
+
+impl SessionSettings {
+    pub(super) fn see(&mut self, statement: &Statement) {
+        if statement.starts("CREATE SCHEMA ?") {
+            self.schemas.insert(statement.name(2));
+            return;
+        }
+
+        let subject = || Some(statement.name(2));
+        let (audience, at) = if statement.starts("ALTER DATABASE ? SET ? TO|= ?") {
+            (Audience { role: None, database: subject() }, 4)
+        } else if statement.starts("ALTER ROLE|USER ? SET ? TO|= ?") {
+            (Audience { role: subject(), database: None }, 4)
+        } else if statement.starts("ALTER ROLE|USER ? IN DATABASE ? SET ? TO|= ?") {
+            (Audience { role: subject(), database: Some(statement.name(5)) }, 7)
+        } else {
+            return;
+        };
+
+        let name = statement.name(at).to_ascii_lowercase();
+        if KEPT.contains(&name.as_str()) || name.contains('.') {
+            let tokens = (at + 2..statement.token_count()).filter(|token| !statement.is(*token, ","));
+            let values = tokens.map(|token| statement.name(token)).collect();
+            self.stated.entry(audience).or_default().insert(name, values);
+        }
+    }
+
+    /// What the owner's sessions had in the selected database, as the text that follows `SET`, by name.
+    pub(super) fn of(self, database: Option<&String>, owner: Option<&str>) -> BTreeMap<String, String> {
+        let applies = |audience: &Audience| {
+            audience.role.as_deref().is_none_or(|role| Some(role) == owner)
+                && audience.database.as_ref().zip(database).is_none_or(|(named, selected)| named == selected)
+        };
+        let applying = self.stated.into_iter().filter(|(audience, _)| applies(audience));
+        let mut settings: BTreeMap<String, Vec<String>> =
+            applying.flat_map(|(_, settings)| settings).collect();
+
+        // The application's user has another name here, so its own schema has to be named.
+        if let Some(owner) = owner.filter(|owner| self.schemas.contains(*owner)) {
+            let usual = || vec![OWN_SCHEMA.to_owned(), "public".to_owned()];
+            let schemas = settings.entry(SEARCH_PATH.to_owned()).or_insert_with(usual);
+            for schema in schemas.iter_mut().filter(|schema| *schema == OWN_SCHEMA) {
+                owner.clone_into(schema);
+            }
+        }
+
+        let literal = |value: &String| format!("E'{}'", value.replace('\\', r"\\").replace('\'', "''"));
+        let clause = |(name, values): (String, Vec<String>)| {
+            let values: Vec<String> = values.iter().map(literal).collect();
+            let clause = format!("\"{}\" TO {}", name.replace('"', "\"\""), values.join(", "));
+            (name, clause)
+        };
+        settings.into_iter().map(clause).collect()
+    }
+}

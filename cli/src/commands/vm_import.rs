@@ -99,7 +99,7 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
-    warn(&machine, app);
+    warn(order, &machine, app);
     if order.dry_run {
         return app.out.data(&machine, describe);
     }
@@ -146,15 +146,20 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     app.out.data(&vm, show)
 }
 
+/// The indexes of the cards that were unplugged, and that have no `--network`.
+fn unplugged(order: &Import, machine: &Machine) -> Vec<usize> {
+    (order.network.len()..machine.cards.len()).filter(|at| machine.cards[*at].is_unplugged).collect()
+}
+
 /// Warns of differences from the original that the user should know before the upload.
-fn warn(machine: &Machine, app: &App) {
+fn warn(order: &Import, machine: &Machine, app: &App) {
     for name in &machine.omitted_disks {
         app.out
             .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
     }
-    for (at, _) in machine.cards.iter().enumerate().filter(|it| it.1.is_unplugged) {
+    for at in unplugged(order, machine) {
         app.out.talk(format!(
-            "warning: card {} was unplugged, and will be connected; to isolate it, give it a --network of its own",
+            "Card {} stays unplugged. To connect it: scpctl port set PORT --enabled true",
             at + 1
         ));
     }
@@ -283,7 +288,9 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         ..Default::default()
     };
     let disks = machine.disks.iter().map(|disk| v1::ImportedDisk { size_mib: disk.size_mib, image: None });
-    Ok(v1::VmImport { vm, disks: disks.collect(), clone_of: None, dry_run: false })
+    let disabled_ports =
+        unplugged(order, machine).into_iter().filter_map(|at| vm.ports[at].id.clone()).collect();
+    Ok(v1::VmImport { vm, disks: disks.collect(), disabled_ports, clone_of: None, dry_run: false })
 }
 
 fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Option<T>> {

@@ -22,7 +22,8 @@ function warnings({ vm, disks, cd }: Export): string[] {
     ...unchecked.map((name) => t("No manifest (.mf) has a digest of {name}, so it is not checked.", { name })),
     vm.tpm && t("The TPM will be new and empty. An encrypted disk will ask for its recovery key."),
     vm.cards.some((card) => !card.mac) && t("The export lacks a card's MAC address, so the card gets a new one."),
-    vm.cards.some((card) => card.is_unplugged) && t("An unplugged network card of the export will be connected."),
+    vm.cards.some((card) => card.is_unplugged) &&
+      t("An unplugged network card of the export stays unplugged, unless you choose a network for it."),
     !!vm.lacks_ahci_driver &&
       t("Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export."),
     vm.has_properties && t("The appliance's OVF properties are not passed to it. Configure it on its screen."),

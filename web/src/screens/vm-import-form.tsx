@@ -164,7 +164,9 @@ async function prepare(source: Export, vm: Api["VmCreate"], bootDisk: number, co
   for (const [at, { medium }] of all.entries()) images.push(medium && (await provide(medium, `disk${at + 1}`)));
   if (source.cd) vm.hardware = { ...vm.hardware, cdrom: (await provide(source.cd, "cd")).id };
   const disks = sizes.map((size, at) => ({ ...size, image: images[at]?.id }));
-  return { request: { vm, disks }, obstacle: images[0]?.boot_obstacle };
+  const unplugged = vm.ports?.filter((port, at) => source.vm.cards[at]?.is_unplugged && !port.network);
+  const disabled_ports = unplugged?.flatMap((port) => port.id ?? []);
+  return { request: { vm, disks, disabled_ports }, obstacle: images[0]?.boot_obstacle };
 }
 
 async function create({ request, obstacle }: Prepared) {

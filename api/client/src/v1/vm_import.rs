@@ -88,7 +88,7 @@ pub struct ExportedCard {
     /// The network's name in the other hypervisor.
     pub network: String,
     pub mac: Option<String>,
-    /// The card was disconnected in the other hypervisor. An import connects it.
+    /// The card was disconnected in the other hypervisor.
     #[serde(default)]
     pub is_unplugged: bool,
 }
@@ -105,6 +105,9 @@ pub struct VmImport {
     /// Id or name of a VM of the project. The operation takes a snapshot of that VM, which supplies the disks. `disks` is then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clone_of: Option<String>,
+    /// The ids of those of the VM's new ports that pass no traffic, such as cards that were unplugged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disabled_ports: Vec<String>,
     /// Check the request, and create nothing. Images that are not uploaded yet are left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,

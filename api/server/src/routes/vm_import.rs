@@ -16,7 +16,7 @@ use scp_model::{
     VmId,
     command::DeleteImage,
     image::Image,
-    network::spec::SecurityGroup,
+    network::spec::{Port, SecurityGroup},
     operation::{SnapshotVm, Work, Workflow},
     vm::Vm,
     vm_control::{OwnGroup, VmAction},
@@ -88,7 +88,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
             return call.ok(&v1::VmImported::default());
         }
         let vm = v1::VmCreate { id: Some(id.to_string()), project: Some(project.to_string()), ..body.vm };
-        let import = Import { id, vm, volumes, source };
+        let import = Import { id, vm, volumes, source, disabled_ports: body.disabled_ports };
         if call.state.level < Level::FOURTH {
             notes = steps(&mut call, import).await?;
         } else {
@@ -136,6 +136,8 @@ struct Import {
     vm: v1::VmCreate,
     volumes: Vec<NewVolume>,
     source: Option<CloneSource>,
+    #[serde(default)]
+    disabled_ports: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -205,11 +207,13 @@ async fn use_snapshot(
 
 /// Plans the volumes, the boot disk first. Also sets the VM's firmware, if only its image specifies one.
 fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<NewVolume>, Problem> {
-    let (v1::VmImport { vm, disks, .. }, mut invalid) = (body, Invalid::default());
+    let (v1::VmImport { vm, disks, disabled_ports, .. }, mut invalid) = (body, Invalid::default());
     let has_disk = !vm.image.is_empty() || vm.ephemeral_disk || vm.disk_mib.is_some();
     let has_volumes = vm.boot_volume.is_some() || !vm.volumes.is_empty();
     invalid.check(!has_disk && !has_volumes, "vm", "has only the disks that `disks` lists");
     invalid.check(vm.id.is_none(), "id", "follows from the Idempotency-Key; leave it out");
+    let is_new_port = |id: &String| vm.ports.iter().any(|port| port.id.as_ref() == Some(id));
+    invalid.check(disabled_ports.iter().all(is_new_port), "disabled_ports", "has only the ids of new ports");
     invalid.name("name", &vm.name);
     let why = format!("has more than {IMPORT_NAME_BYTES_MAX} characters");
     invalid.check(vm.name.len() <= IMPORT_NAME_BYTES_MAX, "name", why);
@@ -284,6 +288,11 @@ async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Probl
             Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;
         }
         create(call, &import).await?;
+    }
+    for port in &import.disabled_ports {
+        let settings = v1::PortSettings { enabled: Some(false), ..v1::PortSettings::default() };
+        let change = v1::PortChange { settings, ..v1::PortChange::default() };
+        resource::change_as_step::<Port>(call, port, change).await?;
     }
     if call.state.level >= Level::FIFTH
         && let Some(source) = import.source

@@ -106,7 +106,7 @@ pub enum Command {
         /// Name or id of the project
         #[arg(id = "project_name", value_name = "PROJECT")]
         name: String,
-        /// Do not ask; a terminal is asked if there is anything in the trash
+        /// Purge what is in its trash without a question
         #[arg(long, short)]
         yes: bool,
     },

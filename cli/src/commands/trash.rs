@@ -238,7 +238,7 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
         true => list(app, v1::ListQuery { project: Some(id.clone()), ..v1::ListQuery::default() }).await?,
         false => Vec::new(),
     };
-    if !entries.is_empty() && terminal::is_there() {
+    if !entries.is_empty() {
         terminal::confirm(&format!("Delete {project}, and purge {} from its trash?", named(&entries)), yes)?;
     }
     client.delete_project(&id).await?;

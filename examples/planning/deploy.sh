@@ -22,7 +22,7 @@ if ! scpctl db show planning &>/dev/null; then
 fi
 scpctl db extension planning postgis --wait >/dev/null
 # A password is shown only once, so each deployment sets a new one. The VMs fail until they have it.
-PGPASSWORD=$(scpctl db user add planning planning --wait --output json | jq -er .password)
+PGPASSWORD=$(scpctl db user password planning planning --wait --output json | jq -er .password)
 export PGPASSWORD
 printf '%s\n' PGHOST=planning.db PGDATABASE=planning PGUSER=planning "PGPASSWORD=$PGPASSWORD" >"$files/planning.env"
 tables=$(scpctl db connect planning -- -Atc "SELECT count(*) FROM pg_tables WHERE tablename = 'parcels'")

@@ -47,4 +47,4 @@ small_flavor() { scpctl flavor delete "$1" && scpctl flavor create "$1" --vcpus 
 market_zip() { market_package "$1" && mkdir -p market/data/documents && (cd market && python3 -m zipfile --create "../$2" ./*); }
 
 # as_owner VERB DATABASE WORDS…: `scpctl db`, with a new password in place of the one that a user would type.
-as_owner() { PGPASSWORD=$(scpctl db user add "$2" "$2" --wait | password) scpctl db "$@"; }
+as_owner() { PGPASSWORD=$(scpctl db user password "$2" "$2" --wait | password) scpctl db "$@"; }

@@ -112,7 +112,7 @@ fn database_login(name: &str, engine: Engine, dump: Option<&str>) -> String {
     let import = dump.map(|dump| format!("    {variable}=$password scpctl db import {name} {dump}\n"));
     format!(
         r#"if [ ! -e database.env ]; then
-    password=$(scpctl db user add {name} {name} --wait --output json | jq -er .password)
+    password=$(scpctl db user password {name} {name} --wait --output json | jq -er .password)
     url=$(scpctl db url {name})
 {}    (umask 077; printf '%s\n' DB_HOST={name}.db DB_PORT={port} "DB_NAME=${{url##*/}}" DB_USER={name} "DB_PASSWORD=$password" \
         "DATABASE_URL={scheme}://{name}:$password@{name}.db:{port}/${{url##*/}}" >database.env)

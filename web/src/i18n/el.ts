@@ -29,7 +29,8 @@ export const catalog: Catalog = {
     "Ένα στιγμιότυπο αποθηκεύει όλους τους δίσκους την ίδια στιγμή, ώστε να μπορείτε να επιστρέψετε σε αυτήν.",
   "A token never allows more than your own roles do.":
     "Ένα διακριτικό δεν επιτρέπει ποτέ περισσότερα από τους δικούς σας ρόλους.",
-  "A user who exists already gets a new password.": "Ένας χρήστης που υπάρχει ήδη λαμβάνει νέο κωδικό πρόσβασης.",
+  "Programs that have the present password lose their access.":
+    "Τα προγράμματα που έχουν τον τρέχοντα κωδικό χάνουν την πρόσβαση.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Μια VM μπορεί να χρησιμοποιεί αυτές τις διευθύνσεις εκτός από τις δικές της. Για το keepalived, δώστε την ίδια σε δύο VM.",
   "A VM needs attention": "Μια VM χρειάζεται προσοχή",
@@ -641,8 +642,8 @@ export const catalog: Catalog = {
     "Η διεύθυνση αποδεσμεύεται και μπορεί να δοθεί σε άλλο έργο.",
   "The advisor found nothing to change.": "Η ανάλυση δεν βρήκε κάτι που να χρειάζεται αλλαγή.",
   "The advisor's findings": "Ευρήματα της ανάλυσης",
-  "An unplugged network card of the export will be connected.":
-    "Μια αποσυνδεδεμένη κάρτα δικτύου της εξαγωγής θα συνδεθεί.",
+  "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
+    "Μια αποσυνδεδεμένη κάρτα δικτύου της εξαγωγής μένει αποσυνδεδεμένη, εκτός αν της επιλέξετε δίκτυο.",
   "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
     "Τα Windows πριν από τα Vista δεν έχουν πρόγραμμα οδήγησης AHCI (SATA). Εγκαταστήστε ένα πριν από την εξαγωγή.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":

@@ -28,7 +28,8 @@ export const catalog: Catalog = {
   "A snapshot saves all disks at one instant, so that you can return to it.":
     "Una instantánea guarda todos los discos en un mismo instante, para poder volver a él.",
   "A token never allows more than your own roles do.": "Un token nunca permite más que sus propios roles.",
-  "A user who exists already gets a new password.": "Un usuario que ya exista recibe una nueva contraseña.",
+  "Programs that have the present password lose their access.":
+    "Los programas que tienen la contraseña actual pierden el acceso.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Una VM puede usar estas direcciones además de las suyas. Para keepalived, asigne la misma a dos VM.",
   "A VM needs attention": "Una VM requiere atención",
@@ -637,8 +638,8 @@ export const catalog: Catalog = {
   "The address is released, and another project may get it.": "La dirección se libera y otro proyecto puede recibirla.",
   "The advisor found nothing to change.": "El asesor no encontró nada que cambiar.",
   "The advisor's findings": "Hallazgos del asesor",
-  "An unplugged network card of the export will be connected.":
-    "Se conectará una tarjeta de red que está desconectada en la exportación.",
+  "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
+    "Una tarjeta de red desconectada en la exportación sigue desconectada, salvo que le elija una red.",
   "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
     "Windows anterior a Vista no incluye un controlador AHCI (SATA). Instale uno antes de exportar.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":

@@ -28,7 +28,8 @@ export const catalog: Catalog = {
   "A snapshot saves all disks at one instant, so that you can return to it.":
     "Um instantâneo guarda todos os discos num mesmo instante, para poder voltar a ele.",
   "A token never allows more than your own roles do.": "Um token nunca permite mais do que as suas próprias funções.",
-  "A user who exists already gets a new password.": "Um utilizador que já exista recebe uma nova palavra-passe.",
+  "Programs that have the present password lose their access.":
+    "Os programas que têm a palavra-passe atual perdem o acesso.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Uma VM pode usar estes endereços além dos seus. Para o keepalived, atribua o mesmo a duas VMs.",
   "A VM needs attention": "Uma VM requer atenção",
@@ -637,8 +638,8 @@ export const catalog: Catalog = {
     "O endereço é libertado e pode ser atribuído a outro projeto.",
   "The advisor found nothing to change.": "A análise não encontrou nada a alterar.",
   "The advisor's findings": "Conclusões da análise",
-  "An unplugged network card of the export will be connected.":
-    "Uma placa de rede desligada na exportação ficará ligada.",
+  "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
+    "Uma placa de rede desligada na exportação fica desligada, a menos que lhe escolha uma rede.",
   "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
     "O Windows anterior ao Vista não inclui um controlador AHCI (SATA). Instale um antes de exportar.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":

@@ -190,18 +190,31 @@ export const backUp = (database: Database) =>
     },
   }));
 
+async function giveNewPassword(database: Database, user: string) {
+  const password = formPassword();
+  await changeDatabase(database, { user: { name: user, password } });
+  return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
+}
+
 export const addUser = (database: Database) =>
   may.change(database) &&
   action(t("Add a user"), () => ({
     title: `${t("Add a user")}: ${database.name}`,
-    intro: t("A user who exists already gets a new password."),
     fields: { user: nameField() },
     command: ({ user }) => on("db user add", database, user),
     async run({ user }) {
-      const password = formPassword();
-      await changeDatabase(database, { user: { name: user, password } });
-      return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
+      if (database.users.includes(user)) throw new Error(t("{name} exists already.", { name: user }));
+      return giveNewPassword(database, user);
     },
+  }));
+
+export const replacePassword = (database: Database, user: string) =>
+  may.change(database) &&
+  destructive(t("New password"), () => ({
+    title: `${t("New password")}: ${user}`,
+    loses: () => t("Programs that have the present password lose their access."),
+    command: () => on("db user password", database, user),
+    run: () => giveNewPassword(database, user),
   }));
 
 export const removeUser = (database: Database, user: string) =>

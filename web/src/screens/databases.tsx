@@ -26,6 +26,7 @@ import {
   DATABASES,
   databaseActions,
   removeUser,
+  replacePassword,
   restorableSince,
   restore,
 } from "./database-forms";
@@ -185,7 +186,15 @@ const Users = ({ item }: { item: Database }) => (
       columns={[
         [t("Name"), (user) => user],
         [t("Connection URL"), (user) => <Codes of={[connectionUrl(item, user)]} />],
-        may.change(item) && ["", (user) => <ActionButton action={removeUser(item, user)} look="small" />],
+        may.change(item) && [
+          "",
+          (user) => (
+            <>
+              <ActionButton action={replacePassword(item, user)} look="small" />{" "}
+              <ActionButton action={removeUser(item, user)} look="small" />
+            </>
+          ),
+        ],
       ]}
     />
   </Section>

@@ -219,7 +219,7 @@ async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Res
                     .chain([("url", address), ("password", made.password.clone())]),
             );
             format!(
-                "{shown}\nThe password is shown this once. A new one: scpctl db user add {0} {0}\n",
+                "{shown}\nThe password is shown this once. A new one: scpctl db user password {0} {0}\n",
                 made.database.name
             )
         },

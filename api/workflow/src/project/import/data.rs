@@ -195,7 +195,7 @@ impl Import<'_> {
         for user in &source.spec.users {
             if !bindings().any(|it| it.database.id == source.id && it.user == *user) {
                 self.note(format!(
-                    "user {user} of database {name} needs a new password: scpctl db user add {name} {user} --project {project}"
+                    "user {user} of database {name} needs a new password: scpctl db user password {name} {user} --project {project}"
                 ));
             }
         }

@@ -12,9 +12,16 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum UserCommand {
-    /// Create a user, or give one a new password in the place of the old; it is shown once
-    #[command(visible_aliases = ["create", "password"])]
+    /// Create a user; the password is shown once
+    #[command(visible_alias = "create")]
     Add {
+        /// Name or id of the database
+        name: String,
+        /// Name of the user
+        user: String,
+    },
+    /// Replace a user's password immediately; the new one is shown once
+    Password {
         /// Name or id of the database
         name: String,
         /// Name of the user
@@ -45,6 +52,7 @@ pub enum UserCommand {
 
 pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     let (UserCommand::Add { name, user }
+    | UserCommand::Password { name, user }
     | UserCommand::Rotate { name, user, .. }
     | UserCommand::Remove { name, user }) = command;
     let (new, mut order) =
@@ -52,7 +60,21 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     let finish =
         format!("When all applications have the new password: scpctl db user rotate {name} {user} --finish");
     match command {
-        UserCommand::Add { .. } => order.user = Some(new),
+        UserCommand::Add { .. } if find(name, app).await?.spec.users.contains(user) => {
+            return Err(CliError::new(
+                Exit::Refused,
+                "name_taken",
+                format!("{name} has a user {user} already"),
+            )
+            .remedy(format!(
+                "choose another name, or replace its password: scpctl db user password {name} {user}"
+            )));
+        }
+        UserCommand::Password { .. } if !find(name, app).await?.spec.users.contains(user) => {
+            return Err(CliError::not_found(format!("{name} has no user {user}"))
+                .remedy(format!("create it: scpctl db user add {name} {user}")));
+        }
+        UserCommand::Add { .. } | UserCommand::Password { .. } => order.user = Some(new),
         UserCommand::Rotate { finish: true, .. } => order.finish_rotation = Some(user.clone()),
         UserCommand::Rotate { cancel: true, .. } => order.cancel_rotation = Some(user.clone()),
         UserCommand::Rotate { .. } if find(name, app).await?.spec.rotating_users.contains(user) => {

@@ -31,7 +31,7 @@ shop() {
 }
 in_postgres() { PGPASSWORD=$(cat patients.password) scpctl db connect "${DATABASE:-patients}" --user patients --database patients -- -qAtc "$1"; }
 in_mariadb() { MYSQL_PWD=$(cat shop.password) scpctl db connect shop -- -BNe "$1"; }
-new_password() { json db user add "$1" "$1" --wait | jq -er .password >"$1.password"; }
+new_password() { json db user password "$1" "$1" --wait | jq -er .password >"$1.password"; }
 numbered() { seq -f "$1 %g" "$RECORDS_EACH"; }
 
 log_in() { by "$1" login --node 10.77.0.11 --user "$1" --ca agueda.pem --password-file password; }

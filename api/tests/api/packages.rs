@@ -68,6 +68,16 @@ pub fn with_ready_databases(state: &mut State, node: NodeId) {
 }
 
 #[tokio::test]
+async fn a_city_that_serves_no_shares_does_not_make_an_application_disposable() {
+    let city = city().await;
+    let runtimes = [(Runtime::Php, "8.2".into())].into();
+    report(&city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
+
+    let staged = upload(&city, "member", "site.zip", zip(&[("index.php", "<?php")])).await.ok();
+    assert_eq!(staged["settings"]["persistent"], json!(true), "{staged}");
+}
+
+#[tokio::test]
 async fn an_upload_gives_the_findings_and_the_settings_and_only_stores_the_archive() {
     let city = city().await;
     let before = city.cluster.snapshot().index;

@@ -316,7 +316,7 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
     }
     if !owner.city.persistent {
         app.out.talk(format!(
-            "warning: the city cannot run persistent applications until all of its servers are upgraded and one serves shares, \
+            "warning: the city cannot run persistent applications until all of its servers are upgraded, \
              so {name} keeps only the files in directories such as uploads/. Later: scpctl app mode {name} persistent"
         ));
         let plan = plan.without_new_persistence();

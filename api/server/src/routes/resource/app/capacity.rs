@@ -93,8 +93,9 @@ fn fits(
     Ok(v1::AppCapacity { single_server, persistent: has_persistence(state), private_shares })
 }
 
+/// A city in which no server serves shares counts too: a push then fails at its share, instead of discarding what is written.
 pub(super) fn has_persistence(state: &State) -> bool {
-    state.level >= Level::FOURTH && state.nodes.values().any(|node| node.app_support.serves_shares)
+    state.level >= Level::FOURTH
 }
 
 fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Result<(), Rejection> {

@@ -23,10 +23,12 @@ services:
     command: httpd -f -p 9000 -h /pages
     volumes: [./pages:/pages:ro]
     extra_hosts: [ledger=192.0.2.7]
+    networks: [inner]
     healthcheck: {test: 'wget -qO- http://127.0.0.1:9000/', interval: 1s}
   setup:
     <<: *box
     command: sh -c 'wget -qO /data/index.html http://back:9000/ && echo $WORD >>/data/words && echo prepared'
+    networks: [inner, default]
     volumes: [site:/data]
     depends_on: {back: {condition: service_healthy}, db: {condition: service_healthy}}
   web:
@@ -40,10 +42,15 @@ services:
     environment: {POSTGRES_DB: tickets, POSTGRES_USER: desk, POSTGRES_PASSWORD: tulip-42}
 volumes:
   site:
+networks:
+  inner: {internal: true}
 YAML
 }
 
 desk_page() { page "$1" "https://desk.apps.internal/${2:-}"; }
+
+# reaches_registry SERVICE: from its running container.
+reaches_registry() { at_terminal "scpctl app run desk --service $1 --tty -- 'nc -w 3 10.77.0.12 5000 </dev/null; echo code=\$?'" </dev/null | grep -a code=0; }
 
 # desk_logins PASSWORD...: logs in to the database from a service with each password of eight characters, and prints the texts of the answers.
 desk_logins() {

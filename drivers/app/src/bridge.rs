@@ -19,7 +19,7 @@ use scp_model::{
     app::{
         InstanceKey,
         order::{EnsureInstance, Work},
-        service::WEB,
+        service::{INTERNAL_VARIABLE, WEB},
     },
 };
 
@@ -120,15 +120,21 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
 }
 
 /// Sets the firewall rules. Services can reach the project's network, but that network can reach neither them
-/// nor the relays, which need no password.
+/// nor the relays, which need no password. An internal service reaches nothing beyond its instance.
 async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
     let range = format!("{}/25", address(order, 0));
+    let is_internal = |service: &Name| order.env.contains_key(&format!("{service}/{INTERNAL_VARIABLE}"));
+    let mut confined = String::new();
+    for (host, _) in SERVICES.zip(order.program.services.keys()).filter(|(_, service)| is_internal(service)) {
+        confined += &format!(r#"ip saddr {} oifname "{CARD}" reject; "#, address(order, host));
+    }
+
     let chains = [
         format!(
             r#"inbound {{ type filter hook prerouting priority -300; iifname "{CARD}" ip daddr {range} drop; }}"#
         ),
         format!(
-            r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; }}"#
+            r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; {confined}}}"#
         ),
         format!(
             r#"outbound {{ type nat hook postrouting priority 100; oifname "{CARD}" ip saddr {range} masquerade; }}"#

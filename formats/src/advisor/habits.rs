@@ -184,7 +184,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             let job = job(scope, &schedule, &entry[2], jobs.len()).filter(|_| is_crontab(file));
             let observation = match (&job, &settings.cron) {
                 (Some(job), _) => Observation {
-                    advice: "Schedules are in UTC unless the job has a time_zone".to_owned(),
+                    advice: "Schedules are in the application's time zone".to_owned(),
                     ..Observation::note(
                         Subject::Cron,
                         format!("the cron job {} runs at \"{schedule}\"", job.name),

@@ -102,22 +102,31 @@ pub(crate) fn is_password_name(name: &str) -> bool {
     PASSWORD_WORDS.iter().any(is_ending)
 }
 
-pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
-    let file = source.file.to_lowercase();
+/// Whether a file may have the logins of this installation.
+pub(super) fn is_read(scope: &Scope<'_>, file: &str) -> bool {
+    let file = file.to_lowercase();
     let is_settings = SETTINGS_FILES.iter().any(|word| path::file_name(&file).contains(word))
         || ["config", "conf", "settings"].contains(&path::file_name(path::parent(&file)))
         || file.ends_with(".properties");
     let is_sample =
         SAMPLES.iter().any(|word| path::file_name(&file).contains(word)) || file.contains("compose");
-    if is_sample || (scope.is_product && !(is_settings && (depth(&file) <= 2 || !scope.is_optional(&file)))) {
+    !is_sample && (!scope.is_product || is_settings && (depth(&file) <= 2 || !scope.is_optional(&file)))
+}
+
+/// The hard-coded addresses of databases, in lower case. Without a login in the same file, the address of another server
+/// is more likely that of another service.
+pub(super) fn database_hosts(source: &Source<'_>) -> Vec<String> {
+    let mut findings = Findings::default();
+    let Report { mut hosts, has_user, .. } = Report::of(source, &mut findings);
+    hosts.retain(|host| is_local(host) || has_user && host != "0.0.0.0");
+    hosts
+}
+
+pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
+    if !is_read(scope, source.file) {
         return;
     }
-    let mut report = Report { source, findings };
-    report.connections();
-    report.settings(&QUOTED_SETTING);
-    if source.syntax == Syntax::Plain {
-        report.settings(&PLAIN_SETTING);
-    }
+    let mut report = Report::of(source, findings);
     let is_unsafe_key = |(_, string): &(usize, &str)| {
         string.starts_with("django-insecure-") || *string == "put your unique phrase here"
     };
@@ -133,9 +142,21 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
 struct Report<'a> {
     source: &'a Source<'a>,
     findings: &'a mut Findings,
+    hosts: Vec<String>,
+    has_user: bool,
 }
 
-impl Report<'_> {
+impl<'a> Report<'a> {
+    fn of(source: &'a Source<'a>, findings: &'a mut Findings) -> Self {
+        let mut report = Self { source, findings, hosts: Vec::new(), has_user: false };
+        report.connections();
+        report.settings(&QUOTED_SETTING);
+        if source.syntax == Syntax::Plain {
+            report.settings(&PLAIN_SETTING);
+        }
+        report
+    }
+
     fn add(&mut self, offset: usize, observation: Observation) {
         self.findings.add(observation.at(SourceLine::of(self.source, offset)));
     }
@@ -215,16 +236,15 @@ impl Report<'_> {
 
     fn host(&mut self, offset: usize, address: &str) {
         let Some(host) = host_name(address) else { return };
+        self.hosts.push(host.to_ascii_lowercase());
         let observation = match is_local(host) {
             true => {
                 Observation::note(Subject::Login, format!("the database's address is hard-coded as {host}"))
             }
             false => Observation::warning(
                 Subject::Login,
-                format!(
-                    "the database's address is hard-coded as {host}, so a trial would use the present database"
-                ),
-                "Change it to localhost on PaaS, or read DB_HOST",
+                format!("the database's address is hard-coded as {host}"),
+                "A first push leads a single host name to the new database. Otherwise change it to localhost, or read DB_HOST",
             ),
         };
         self.add(offset, observation);
@@ -242,6 +262,7 @@ impl Report<'_> {
     /// too.
     fn user(&mut self, offset: usize, user: &str) {
         if !user.is_empty() && !is_computed(user) {
+            self.has_user = true;
             let whose = if ["root", "postgres", "sa"].contains(&user) {
                 "the server's administrator"
             } else {
@@ -301,7 +322,7 @@ fn is_computed(value: &str) -> bool {
     value.starts_with(['$', '%', '{', '<']) || value.contains("${") || value.contains("{{")
 }
 
-fn is_local(host: &str) -> bool {
+pub(super) fn is_local(host: &str) -> bool {
     host == "localhost" || host == "127.0.0.1"
 }
 

@@ -17,6 +17,7 @@ mod database;
 mod dependencies;
 mod dump;
 mod habits;
+pub(crate) mod hosts;
 pub(crate) mod logins;
 mod native;
 mod page;
@@ -107,7 +108,17 @@ struct Scope<'a> {
     is_product: bool,
 }
 
-impl Scope<'_> {
+impl<'a> Scope<'a> {
+    /// Also returns the source files that run on the server.
+    fn with_sources(index: Index<'a>, runtime: Option<Runtime>) -> (Self, Vec<(String, Syntax)>) {
+        let sources: Vec<(String, Syntax)> =
+            (index.own(|file| !path::parent(file).starts_with('.')).into_iter())
+                .filter_map(|file| Some((file.to_owned(), server_syntax(file, runtime)?)))
+                .collect();
+        let code_files = sources.iter().filter(|(_, it)| !matches!(it, Syntax::Plain | Syntax::Xml)).count();
+        (Self { index, runtime, is_product: code_files > SMALL_FILES_MAX }, sources)
+    }
+
     /// Whether an installation may never run this file.
     fn is_optional(&self, file: &str) -> bool {
         let is_deep = depth(file) > CORE_DEPTH_MAX && self.runtime != Some(Runtime::Java);
@@ -137,11 +148,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     let mut settings = detection.settings_under(input.stated);
     settings.name = Some(input.name.clone());
     let runtime = settings.runtime.as_ref().map(|choice| choice.runtime);
-    let sources: Vec<(String, Syntax)> = (index.own(|file| !path::parent(file).starts_with('.')).into_iter())
-        .filter_map(|file| Some((file.to_owned(), server_syntax(file, runtime)?)))
-        .collect();
-    let code_files = sources.iter().filter(|(_, it)| !matches!(it, Syntax::Plain | Syntax::Xml)).count();
-    let scope = Scope { index, runtime, is_product: code_files > SMALL_FILES_MAX };
+    let (scope, sources) = Scope::with_sources(index, runtime);
 
     let runtime = versions::inspect(&scope, &detection, &mut settings, &mut findings);
     adopt(&detection, input.stated, &mut findings);

@@ -75,7 +75,6 @@ pub(super) const ENV_FILE: Table =
 pub(super) const PORT: Table = &[("name mode app_protocol", DOCKER_ONLY)];
 
 pub(super) const NETWORK: Table = &[
-    ("internal", Warned("every service can connect to what the application's security groups allow")),
     ("external", Warned("the containers of other Compose files cannot be reached by name")),
     ("ipv4_address ipv6_address link_local_ips", Warned("services must reach each other by name")),
     (

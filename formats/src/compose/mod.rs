@@ -82,6 +82,8 @@ struct Reader<'a> {
     volumes: BTreeSet<String>,
     /// Maps each key under `networks` to the network's explicit `name`.
     networks: BTreeMap<String, String>,
+    /// The keys of the networks that lead nowhere else.
+    internal_networks: BTreeSet<String>,
     /// The files of secrets and configs, by `secrets/NAME` and `configs/NAME`.
     files: BTreeMap<String, String>,
 }
@@ -97,6 +99,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
         sources: Vec::new(),
         volumes: BTreeSet::new(),
         networks: BTreeMap::new(),
+        internal_networks: BTreeSet::new(),
         files: BTreeMap::new(),
     };
     let root = reader.load(name, options)?;

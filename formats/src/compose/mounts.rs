@@ -44,10 +44,16 @@ impl Reader<'_> {
             self.volumes.insert(name);
         }
         if let Some(node) = top.get("networks") {
-            report.note(&node.place, format!("ignored except for aliases, because {}", keys::ONE_NETWORK));
+            report.note(
+                &node.place,
+                format!("ignored except for aliases and internal, because {}", keys::ONE_NETWORK),
+            );
         }
         for (key, node) in report.map(top.remove("networks")) {
             let mut keys = report.map(Some(node));
+            if report.flag(keys.remove("internal")) == Some(true) {
+                self.internal_networks.insert(key.clone());
+            }
             self.networks.extend(report.text(keys.remove("name")).map(|name| (key, name)));
             report.remaining(keys, keys::NETWORK);
         }
@@ -174,7 +180,7 @@ impl Reader<'_> {
         let volume = source.split('/').next().unwrap_or_default();
         match (mount.kind.as_str(), inside) {
             (BIND, None) if matches!(target, "/etc/localtime" | "/etc/timezone") => {
-                report.warn(place, "the server's time zone is not mounted", "Set the variable TZ");
+                report.note(place, "ignored, because each service has the application's time zone");
             }
             (TMPFS, _) if is_run || target == "/dev/shm" => {
                 report.note(place, format!("{target} is ignored, because it is temporary in every sandbox"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_client::v1;
+use scp_model::app::service::INTERNAL_VARIABLE;
 
 use super::{Node, Place, Project, Report, keys, report::items};
 
@@ -113,6 +114,11 @@ impl Project {
         let earlier = before.and_then(|it| it.program.services.iter().find(|it| it.1.http_port.is_some()));
         if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
             candidates.retain(|it| it.0 == name);
+        }
+
+        // Docker publishes no port of a service that is only in internal networks.
+        if earlier.is_none() {
+            candidates.retain(|(name, _)| !self.services[*name].env.contains_key(INTERNAL_VARIABLE));
         }
 
         let is_public = |(name, port): &(&String, &Port)| {

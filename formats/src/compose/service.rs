@@ -6,7 +6,10 @@ use std::{
 };
 
 use scp_client::v1::{AppService, AppServiceCheck};
-use scp_model::{Name, app::service::STOP_GRACE_S_MAX};
+use scp_model::{
+    Name,
+    app::service::{INTERNAL_VARIABLE, STOP_GRACE_S_MAX},
+};
 
 use super::{
     Map, Node, Place, Reader, Report, Service, Variables, keys, report::items, scalars,
@@ -32,7 +35,11 @@ impl Reader<'_> {
             env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());
         }
         let mounts = self.mounts(&mut keys);
-        let aliases = self.aliases(name, &mut keys);
+        let networks = self.report.map(keys.remove("networks"));
+        if joined(&networks).all(|network| self.internal_networks.contains(network)) {
+            env.insert(INTERNAL_VARIABLE.to_owned(), "true".to_owned());
+        }
+        let aliases = self.aliases(name, &mut keys, networks);
         let labels = self.labels(&mut keys);
         let report = &mut self.report;
         let spec = AppService {
@@ -104,15 +111,16 @@ impl Reader<'_> {
         all
     }
 
-    fn aliases(&mut self, name: &str, keys: &mut Map) -> Vec<String> {
+    fn aliases(&mut self, name: &str, keys: &mut Map, networks: Map) -> Vec<String> {
         let mut aliases = Vec::new();
         for key in ["container_name", "hostname"] {
             aliases.extend(self.report.text(keys.remove(key)));
         }
-        let networks = self.report.map(keys.remove("networks"));
-        let joined = networks.keys().map(String::as_str).chain(networks.is_empty().then_some("default"));
-        aliases
-            .extend(joined.filter_map(|it| self.networks.get(it)).map(|network| format!("{name}.{network}")));
+        aliases.extend(
+            joined(&networks)
+                .filter_map(|it| self.networks.get(it))
+                .map(|network| format!("{name}.{network}")),
+        );
         for node in networks.into_values() {
             let mut keys = self.report.map(Some(node));
             aliases.extend(self.report.texts(keys.remove("aliases")));
@@ -120,6 +128,11 @@ impl Reader<'_> {
         }
         aliases
     }
+}
+
+/// The keys of the networks that a service is in.
+fn joined(networks: &Map) -> impl Iterator<Item = &str> {
+    networks.keys().map(String::as_str).chain(networks.is_empty().then_some("default"))
 }
 
 fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {

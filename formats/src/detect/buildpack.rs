@@ -18,16 +18,13 @@ const RULES: &str = "Write its rules, above all those that restrict access, into
 const AT_START: &str = "Run it in --command, or set its variables with --env";
 const IN_BUILD: &str = "Set build in scp.toml to run it";
 const PACKAGES: &str = "List the Debian packages that it needs under packages in scp.toml";
-const PHP_INI: &str = "Put its settings under [php] in scp.toml";
 const OTHER: &str = "Put what the application needs of it into scp.toml";
 /// The configuration of other web servers, from which only [restrictions](crate::restrictions) are taken.
 const SERVER_FILES: [&str; 6] =
     ["nginx.conf", "nginx/conf", "httpd.conf", "static.json", ".bp-config/httpd", ".bp-config/nginx"];
 /// Buildpack files and directories in the package's root that are ignored here, each with its replacement.
-const IGNORED: [(&str, &str); 16] = [
+const IGNORED: [(&str, &str); 14] = [
     ("mime.types", "Use AddType in .htaccess"),
-    (".bp-config/php", PHP_INI),
-    (".user.ini", PHP_INI),
     (".extensions", IN_BUILD),
     ("bin/pre_compile", IN_BUILD),
     ("bin/post_compile", IN_BUILD),
@@ -36,7 +33,7 @@ const IGNORED: [(&str, &str); 16] = [
     ("Aptfile", PACKAGES),
     ("apt.yml", PACKAGES),
     ("environment.yml", "List Python's dependencies in requirements.txt"),
-    (".slugignore", "List the files in .scpignore"),
+    (".slugignore", "Unpack the archive, and push its directory"),
     ("buildpack.yml", OTHER),
     (".buildpacks", OTHER),
     ("project.toml", OTHER),

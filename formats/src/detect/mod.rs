@@ -8,6 +8,7 @@ mod image;
 pub(crate) mod index;
 mod node;
 pub(crate) mod php;
+mod php_ini;
 mod private;
 pub(crate) mod python;
 pub(crate) mod requirement;
@@ -147,6 +148,7 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
             if runtime == Runtime::Php {
                 let written = php::inspect(&index, stated, &root, &mut found);
                 shared::inspect(&index, written, &mut found);
+                php_ini::inspect(&index, &root, &mut found);
             }
         }
         Runtime::Python => {

@@ -83,7 +83,12 @@ fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Privat
 
 /// Reads and reports the access rules of the package's former web server.
 pub(super) fn read_restrictions(index: &Index<'_>, program: &Program, found: &mut Detection) {
-    found.restrictions = restrictions::find(&index.files, &|file| index.text(file), &program.document_root);
+    found.restrictions.extend(restrictions::find(
+        &index.files,
+        &|file| index.text(file),
+        &program.document_root,
+    ));
+    found.restrictions.extend(restrictions::htaccess::find_unread(index, program));
     found.findings.extend(found.restrictions.iter().map(Restriction::finding));
 }
 

@@ -4,7 +4,7 @@
 //! nothing to say, and a push names each detected value that replaces another.
 
 use scp_client::v1;
-use scp_model::app::{HealthKind, Program, Runtime};
+use scp_model::app::{HealthKind, Program, Runtime, WEB_PREPEND};
 
 use super::can_write;
 use crate::{
@@ -58,6 +58,7 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
         kept.inner_tls = (before.has_inner_tls && found.inner_tls.is_none()).then_some(true);
         kept.writable = Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|it| !it.is_empty());
         kept.php = before.php_settings;
+        kept.php.retain(|name, _| name != WEB_PREPEND && !found.php.contains_key(name));
     }
     kept
 }

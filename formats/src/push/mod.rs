@@ -7,6 +7,7 @@
 
 mod composed;
 mod earlier;
+mod former_server;
 mod mode;
 mod recorded;
 mod services;
@@ -107,7 +108,7 @@ impl Plan {
         }
         let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());
         let (findings, requirement) = (found.findings, found.requirement);
-        let plan = Self {
+        let mut plan = Self {
             settings,
             program,
             serving,
@@ -118,6 +119,7 @@ impl Plan {
             requirement,
             is_version_stated,
         };
+        plan.replace_former_server(prepared, before)?;
         Ok(plan.with_workers(before))
     }
 

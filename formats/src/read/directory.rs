@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Ignore files in the root, with the pattern syntax of `.gitignore`. The later file wins.
-const IGNORE_FILES: [&str; 2] = [".cfignore", ".scpignore"];
+const IGNORE_FILES: [&str; 3] = [".slugignore", ".cfignore", ".scpignore"];
 
 pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut Builder) -> Result<()> {
     let root = root.canonicalize().map_err(|error| Error::unreadable(root, &error))?;

@@ -4,6 +4,7 @@
 //! whole site needs a staff rule, and a rule whose paths cannot be determined refuses the push.
 
 mod apache;
+pub(crate) mod htaccess;
 mod iis;
 mod includes;
 mod nginx;
@@ -64,6 +65,11 @@ impl Scope {
                 Self::Path { shown: shown.to_owned(), closed, unused }
             }
         }
+    }
+
+    /// A URL path with all that is below it, which the former server showed to some visitors.
+    pub(crate) fn of_directory(url: &str) -> Self {
+        Self::of(url, matching(format!("^{}(?:/|$)", regex::escape(url))), Admits::Some)
     }
 
     /// What the rule means for a push, and the remedy.

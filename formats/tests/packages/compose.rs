@@ -70,6 +70,18 @@ fn every_key_is_obeyed_or_reported_with_its_line() {
         ("web 'extra_hosts: {a: 192.0.2.1}'", "web/SCP_EXTRA_HOSTS:a=192.0.2.1"),
         ("web 'extra_hosts: [a=host-gateway]'", "error & :5: extra_hosts"),
         ("web; db db postgres 'ports: [5433]'", "http_port:80"),
+        (
+            "web 'networks: [a]'; echo 'networks: {a: {internal: true}}' >>p/compose.yaml",
+            "web/SCP_INTERNAL:true & !http_port:80",
+        ),
+        (
+            "web 'networks: [a, default]'; echo 'networks: {a: {internal: true}}' >>p/compose.yaml",
+            "!SCP_INTERNAL & http_port:80",
+        ),
+        (
+            "web; db db postgres:15 'networks: [a]'; echo 'networks: {a: {internal: true}}' >>p/compose.yaml",
+            "database_hosts:[db]",
+        ),
         ("web 'hostname: wiki'", "aliases:[wiki] & web/HOSTNAME:wiki"),
         ("web 'env_file: [a, b, a]'; put p/a X=1; put p/b X=2", "web/X:2"),
         ("web 'image: x'", "error & line 5 repeats"),

@@ -276,12 +276,48 @@ fn files_of_buildpacks_are_obeyed_or_named() {
             r#"index.php | site/a.php | .bp-config/options.json={"WEBDIR":"site"}"#,
             "document_root = site\n & !Warning",
         ),
-        (
-            "index.php | .bp-config/php/php.ini.d/a.ini | .profile",
-            "Warning .bp-config/php/php.ini.d/a.ini & [php] & Warning .profile",
-        ),
+        ("index.php | .bp-config/php/php.ini.d/a.ini | .profile", "!Warning .bp-config & Warning .profile"),
         ("index.html | nginx.conf", "Warning nginx.conf & .htaccess"),
         ("main.py | requirements.txt | runtime.txt=python-3.11.4", "!Warning"),
     ];
     check(&rows, outcome);
+}
+
+#[test]
+fn media_that_a_view_guards_is_not_served() {
+    const SERVED: &str = "/media = /srv/up";
+    const GUARDED: &str = "!/media = & its own view & shared = [/srv/up]";
+    let rows = [
+        ("path('media/<path:name>', views.protected)", GUARDED),
+        ("re_path(r'^media/(?P<path>.*)$', login_required(serve), {})", GUARDED),
+        ("url(r'^%s(?P<path>.*)$' % settings.MEDIA_URL[1:], protected_serve)", GUARDED),
+        ("path('media/', include(private_storage.urls))", GUARDED),
+        ("re_path(r'^media/(?P<path>.*)$', serve, {})", SERVED),
+        ("urlpatterns += static(settings.MEDIA_URL, document_root=settings.MEDIA_ROOT)", SERVED),
+        ("path('media/upload/', views.upload), path('news/<int:id>', views.news)", SERVED),
+        ("# path('media/<path:name>', views.protected)", SERVED),
+    ];
+    let project =
+        "manage.py=django | a/wsgi.py | a/settings.py=MEDIA_URL = '/media/'\nMEDIA_ROOT = '/srv/up'";
+    check(&rows, |urls| outcome(&format!("{project} | a/urls.py={urls}")));
+}
+
+#[test]
+fn settings_of_php_are_taken_from_the_package() {
+    let rows = [
+        (
+            ".user.ini=max_input_vars = 5000 ; forms\n;precision = 3",
+            "max_input_vars & 5000 & !forms & !precision",
+        ),
+        (".bp-config/php/php.ini.d/a.ini=date.timezone = 'Europe/Athens'", "Europe/Athens & !Warning"),
+        (
+            ".user.ini=session.save_path = /var/cpanel\nextension = a.so\ndoc_root =",
+            "!cpanel & !a.so & !doc_root",
+        ),
+        (".user.ini=open_basedir = /home/town", "!/home/town & Warning .user.ini:1: open_basedir"),
+        ("lib/gate.php | .user.ini=auto_prepend_file = '/home/town/www/lib/gate.php'", "/app/lib/gate.php"),
+        ("gate.php | .user.ini=auto_prepend_file=gate.php", "web_prepend_file & /app/gate.php"),
+        (".user.ini=auto_prepend_file = none", "!prepend & !Warning"),
+    ];
+    check(&rows, |files| outcome(&format!("index.php | {files}")));
 }

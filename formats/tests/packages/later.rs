@@ -145,3 +145,36 @@ fn a_later_push_does_not_publish_written_files() {
     ];
     check(&rows, |scripts| last_push(&format!("put persistent x; {scripts}")));
 }
+
+#[test]
+fn a_moved_application_does_not_use_its_former_database_server() {
+    const FUNCTIONS: &str = r#"connect() { put "p/${2:-index}.php" "<?php new mysqli('$1', 'town', 'tulip');"; }
+        put flags 'databases = [{ engine = "mysql" }]'"#;
+    let rows = [
+        ("connect DB.town.example", "db.town.example leads to the bound database"),
+        ("connect 192.0.2.7", "error & index.php & 192.0.2.7 & localhost"),
+        ("connect 192.0.2.7; rm flags", "!error & !leads"),
+        ("connect localhost", "!error & !leads"),
+        ("connect shop.db", "!error & !leads"),
+        ("connect 192.0.2.7; connect localhost own", "!error & !leads"),
+        ("connect a.example; connect b.example other", "!error & !leads"),
+        (r#"connect 192.0.2.7; put p/own.php '<?php getenv("DB_HOST");'"#, "!error & !leads"),
+        (
+            "connect localhost => put p/index.php \"<?php new mysqli('192.0.2.7', 'a', 'b');\"",
+            "!error & !leads",
+        ),
+    ];
+    check(&rows, |script| last_push(&format!("{FUNCTIONS}; {script}")));
+}
+
+#[test]
+fn a_later_push_follows_the_settings_of_php_in_its_package() {
+    let rows = [
+        (
+            "site p; put p/.user.ini 'max_input_vars = 5000' => put p/.user.ini 'max_input_vars = 7000'",
+            "7000 & !5000",
+        ),
+        ("site p; put p/.user.ini 'auto_prepend_file = index.php' => rm p/.user.ini", "!prepend & !error"),
+    ];
+    check(&rows, last_push);
+}

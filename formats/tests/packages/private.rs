@@ -181,6 +181,32 @@ fn what_the_former_server_restricted_is_closed_or_refused() {
 }
 
 #[test]
+fn rules_that_apache_would_not_read_are_closed_or_refused() {
+    const OWN_SERVER: &str = r#"put p/scp.toml 'command = "php -S 0:80"\nstatic."/private" = "files"'"#;
+    let rows = [
+        (r"put p/.htaccess 'AuthType Basic\nRequire valid-user'", "error: .htaccess:2: & --staff-group"),
+        (
+            r"put p/public/.htaccess '<Files *.csv>\nRequire ip 10\n</Files>'",
+            "push: /private/a.csv /PRIVATE/a.csv;",
+        ),
+        ("put p/files/.htaccess 'Deny from all'", "push: /private/a.csv /private/a.php /private/a.css;"),
+        ("put p/.htaccess 'Require all denied'; put p/admin/.htaccess 'Require all denied'", "push: ;"),
+        ("rm p/scp.toml; put p/.htaccess 'Require valid-user'", "push: ;"),
+        ("put p/admin/.user.ini 'auto_prepend_file = gate.php'", "push: /admin /admin/a;"),
+        ("put p/.user.ini 'auto_prepend_file = /etc/gate.php'", "error: .user.ini:1: & whole site"),
+    ];
+    check(&rows, |script| closed(&format!("{OWN_SERVER}; {script}")));
+}
+
+#[test]
+fn what_heroku_left_out_is_not_deployed() {
+    check(
+        &[("site p; put p/.slugignore '/notes'; put p/notes/a.txt x", "index.php & !notes & !slugignore")],
+        outcome,
+    );
+}
+
+#[test]
 fn a_published_package_has_no_upload_and_no_password() {
     let published = |script: &str| {
         let scratch = Scratch::new(&format!("site p; {script}"));

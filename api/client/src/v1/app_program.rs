@@ -40,7 +40,7 @@ pub struct AppProgram {
     /// Services require a persistent application with one instance.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, AppService>,
-    /// The host names at which services with images reach the bound databases.
+    /// The host names at which the application reaches the bound databases.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub database_hosts: Vec<String>,
     /// The URL paths that no visitor may request.

@@ -49,6 +49,8 @@ use crate::{
 pub const PORT: u16 = 8080;
 /// Path of the package inside a sandbox.
 pub const CODE_DIR: &str = "/app";
+/// The PHP setting that is like `auto_prepend_file`, but does not apply to the command line.
+pub const WEB_PREPEND: &str = "scp.web_prepend_file";
 
 /// Maximum number of web instances. Larger deployments should be split into several applications.
 pub const INSTANCES_MAX: u8 = 50;
@@ -321,7 +323,7 @@ pub struct Program {
     pub packages: BTreeSet<String>,
     #[serde(default, with = "Since::<4>")]
     pub services: BTreeMap<Name, service::Service>,
-    /// The host names under which Compose services reach the application's bound databases.
+    /// The host names under which the application reaches its bound databases.
     #[serde(default, with = "Since::<4>")]
     pub database_hosts: BTreeSet<Name>,
     /// The paths that the configuration of the package's former web server or proxy restricts.

@@ -16,6 +16,8 @@ pub const STOP_GRACE_S: u32 = 10;
 /// Maximum grace period for stopping a service, in seconds. It must stay well below a minute, after which a
 /// stopping instance counts as hung.
 pub const STOP_GRACE_S_MAX: u32 = 30;
+/// A service with this variable reaches only the other services and the bound databases.
+pub const INTERNAL_VARIABLE: &str = "SCP_INTERNAL";
 /// The service name of the application's main process, when it also has workers.
 pub const WEB: &str = "web";
 /// A command argument with this prefix is a placeholder: it is replaced with the value of the service's

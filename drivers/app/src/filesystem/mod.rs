@@ -15,6 +15,7 @@ mod node;
 mod unpacked;
 pub(crate) mod volumes;
 pub(crate) mod written;
+pub(crate) mod zone;
 
 use std::{
     fs, io,
@@ -133,6 +134,9 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     create_directories(&root, &system, administrator)?;
     let binds = if has_node_root { link_node(&paths, &root)? } else { lend_msmtp(&root)? };
     write_etc(spec, &system, image.as_ref())?;
+    if is_image {
+        zone::lend(&spec.order, &system).context("cannot give the image its time zone")?;
+    }
     if account.is_none() {
         add_user(spec, &root)?;
     }
@@ -203,6 +207,10 @@ pub(crate) fn hosts(spec: &Spec) -> String {
     let former = spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name);
     for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
+    }
+    // The bridge has these names for the services of a Compose file.
+    if relay.is_none() && !spec.order.databases.is_empty() {
+        hosts.extend(spec.order.program.database_hosts.iter().map(|host| format!("127.0.0.1 {host}\n")));
     }
     // Add the entries of a Compose file's `extra_hosts`.
     let extra =

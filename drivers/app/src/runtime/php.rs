@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io};
 
 use scp_model::{
-    app::persistence::HOME_DIR,
+    app::{WEB_PREPEND, persistence::HOME_DIR},
     database::settings::is_zone_name,
     region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
 };
@@ -50,6 +50,12 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
     settings.extend(zone.map(|zone| ("date.timezone", zone.as_str())));
     settings.extend(order.env.get(LOCALE_VARIABLE).map(|locale| ("intl.default_locale", locale.as_str())));
     settings.extend(order.program.php_settings.iter().map(|(name, value)| (&**name, &**value)));
+    let for_web = format!("{PLATFORM_DIR}/php/web.php");
+    if settings.contains_key(WEB_PREPEND) {
+        let script = format!("<?php if (PHP_SAPI !== 'cli') require get_cfg_var('{WEB_PREPEND}');");
+        site.files.platform.write("php/web.php", script, 0o644)?;
+        settings.entry("auto_prepend_file").or_insert(&for_web);
+    }
     let prepended = format!("{PLATFORM_DIR}/php/compatibility.php");
     let mut text = String::new();
     if version(&site.files.programs).is_some_and(|version| version.starts_with("7.")) {

@@ -12,6 +12,7 @@ use crate::{
         Detection, Topic,
         index::{Index, depth, pattern, quoted},
         shared::Written,
+        source::{Source, Syntax},
     },
     path,
 };
@@ -27,6 +28,8 @@ static IMPORT: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^from\s+(\.?)([\
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^([A-Z_]+)\s*=\s*([^#\r\n]+)"));
 static LITERAL: LazyLock<Regex> = LazyLock::new(|| pattern(r#"['"]([^'"]*)['"]"#));
 static ANCHOR: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(__file__|[A-Z][A-Z_]+)\b"));
+/// A URL pattern's path, and the start of its view.
+static ROUTE: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:re_path|path|url)\(\s*([^,]+),\s*([^,\s]+)"));
 static UP: LazyLock<Regex> = LazyLock::new(|| pattern(r"dirname\(|\.parents\[([0-9])\]|\.parent\b"));
 
 struct Assignment {
@@ -68,7 +71,10 @@ pub(super) fn inspect(
         found.note_at(Topic::Build, &root.file, root.line, "the build runs `collectstatic`");
     }
     serve(&settings, "STATIC", found);
-    serve(&settings, "MEDIA", found);
+    match media_view(index, &settings) {
+        Some(file) => found.note(Topic::Static, file, "its own view answers for the files of MEDIA_ROOT"),
+        None => serve(&settings, "MEDIA", found),
+    }
     warn(index, &settings, found);
     let media = settings.get("MEDIA_ROOT")?;
     let (file, evidence) = (media.file.clone(), "it is Django's MEDIA_ROOT".to_owned());
@@ -153,6 +159,25 @@ fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut De
         found.note(Topic::Command, &file, format!("the command is `{command}`"));
         found.settings.command = Some(command);
     }
+}
+
+/// The file in which a view of the application answers for the files below `MEDIA_URL`. It may check a login, which serving
+/// them would bypass. Django's own `serve` and `static(…)` check none, and only stand in for the web server.
+fn media_view<'a>(index: &'a Index<'_>, settings: &Assignments) -> Option<&'a str> {
+    let prefix = format!("{}/", literal(settings.get("MEDIA_URL")?)?.trim_matches('/'));
+    let is_guard = |path: &str, view: &str| {
+        let is_below =
+            LITERAL.captures(path).is_some_and(|text| text[1].trim_start_matches('^').starts_with(&prefix));
+        let takes_files = path.contains(['<', '(']) || view.starts_with("include(");
+        let is_open = view == "serve" || view.trim_matches(['\'', '"']).ends_with("static.serve");
+        (is_below || path.contains("MEDIA_URL")) && takes_files && !is_open
+    };
+
+    let is_routing = |file: &str| path::extension(file) == "py" && file.contains("urls");
+    index.own(is_routing).into_iter().find(|file| {
+        let source = Source::read(index, file, Syntax::Python);
+        ROUTE.captures_iter(&source.text).any(|route| is_guard(&route[1], &route[2]))
+    })
 }
 
 /// Serves static files or media from a directory, because Django itself serves neither in production.

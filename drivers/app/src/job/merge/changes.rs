@@ -14,7 +14,10 @@ use super::{
     plan::PYTHON_CACHE,
 };
 use crate::{
-    filesystem::kept_root::{CURRENT, EARLIER_DIR, PLATFORM_FILES, ROOTS, UPPER},
+    filesystem::{
+        kept_root::{CURRENT, EARLIER_DIR, PLATFORM_FILES, ROOTS, UPPER},
+        zone::ZONES,
+    },
     tool::Context,
 };
 
@@ -67,6 +70,7 @@ pub(super) fn written_to_root(
     while let Some(path) = pending.pop() {
         if omitted.contains(&shown.join(&path))
             || PLATFORM_FILES.map(Path::new).contains(&&*path)
+            || path == Path::new(ZONES)
             || path.ends_with(PYTHON_CACHE)
         {
             continue;

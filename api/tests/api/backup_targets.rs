@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
-use scp_api::cluster::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
 use scp_model::{
-    Actor, Command, Digest, Kind, NodeId, ResourceId, ResourceKey, Subject,
-    backup_target::{
-        CatalogEntry, ReportTarget, RepositoryReport, RepositoryTask, TargetProtection, TargetReport,
-    },
+    Actor, Command, Digest, Kind, ResourceId, ResourceKey, Subject,
+    backup_target::{CatalogEntry, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
     volume::Contents,
 };
 use serde_json::{Value, json};
@@ -16,30 +13,10 @@ use tokio::time::sleep;
 
 use crate::{
     city::{DEFAULT, FakeCity, name},
-    cluster::TestCluster,
     redundancy::warning,
 };
 
 const NAS: &str = "/v1/backup-targets/nas";
-
-/// Simulates a node's test of a backup target, using the URL as the target's identity. The first node behaves
-/// as if `/mnt/nas` were not mounted.
-pub fn findings(
-    cluster: &TestCluster,
-    node: NodeId,
-    test: &TargetTest,
-) -> Option<Result<TargetFindings, String>> {
-    let url = test.location.url();
-    let protection = match url.as_str() {
-        "/mnt/slow" => return None,
-        "/mnt/none" => return Some(Err("no such folder".into())),
-        "/mnt/nas" if node == cluster.node => TargetProtection::OwnDisk { device: "/dev/sda1".into() },
-        _ => TargetProtection::Deletable,
-    };
-    let is_known = cluster.snapshot().backups.targets.values().any(|it| it.access.identity == url);
-    let identity = (is_known || test.step == TargetTestStep::Prepare).then_some(url);
-    Some(Ok(TargetFindings { location: test.location.clone(), identity, protection, rotation: 0 }))
-}
 
 async fn city() -> FakeCity {
     let city = FakeCity::risen().await;

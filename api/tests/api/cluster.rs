@@ -43,7 +43,7 @@ use tokio::sync::{Barrier, mpsc, oneshot, watch};
 use tower::ServiceExt;
 use uuid::Uuid;
 
-use crate::city::name;
+use crate::{city::name, cluster_replies};
 
 /// Initial time of the test clock: 2026-01-01.
 pub const BEGINNING: u64 = 1_767_225_600_000;
@@ -323,9 +323,9 @@ impl Nodes for TestCluster {
                 it.reply(&AuditCheck { files: 1, missing, ..AuditCheck::default() })
             }
             NodeRequest::GetVmStats(it) => it.reply(&VmStats { cpu_time_ms: 12, ..VmStats::default() }),
-            NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
-            NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
-            NodeRequest::AttachDisk(it) => it.reply(&crate::disks::added("/dev/sdb", it.disk)),
+            NodeRequest::ListDevices(it) => it.reply(&Ok(cluster_replies::devices())),
+            NodeRequest::FormatDisk(it) => it.reply(&cluster_replies::added(&it.device, it.disk)),
+            NodeRequest::AttachDisk(it) => it.reply(&cluster_replies::added("/dev/sdb", it.disk)),
             NodeRequest::GetChapPassword(it) => it.reply(&Ok("sixteen-letters!".into())),
             NodeRequest::ListShareClients(it) => it.reply(&Ok(Vec::new())),
             NodeRequest::CompareReplicas(it) => it.reply(&Ok(None)),
@@ -345,7 +345,7 @@ impl Nodes for TestCluster {
                 };
                 it.reply(&rows)
             }
-            NodeRequest::GetReadings(it) => it.reply(&crate::history::readings(node)),
+            NodeRequest::GetReadings(it) => it.reply(&cluster_replies::readings(node)),
             NodeRequest::UseHostedVault(it)
                 if matches!(it.request, VaultRequest::Repository(RepositoryRequest::ListDirectories)) =>
             {
@@ -356,9 +356,7 @@ impl Nodes for TestCluster {
             }
             NodeRequest::UseHostedVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
             NodeRequest::AskPartnerVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
-            NodeRequest::TestBackupTarget(it) => {
-                it.reply(&crate::backup_targets::findings(self, node, &it.test))
-            }
+            NodeRequest::TestBackupTarget(it) => it.reply(&cluster_replies::findings(self, node, &it.test)),
             NodeRequest::GetBackupPassword(it) => it.reply(&Ok("restic-password".into())),
             NodeRequest::RunProbes(it) => {
                 let outcomes: Option<_> =

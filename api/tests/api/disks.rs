@@ -2,39 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use scp_api::cluster::{AddedDisk, Consensus};
+use scp_api::cluster::Consensus;
 use scp_model::{
     Actor, Command, Digest, DiskId, PublicKey, Report,
     app::settings::AppSupport,
-    disk::{Device, DeviceUse, DiskSeen},
+    disk::DiskSeen,
     fact::ReportBatch,
     keys::{Dealing, Wrapped},
 };
 use serde_json::{Value, json};
 
 use crate::city::FakeCity;
-
-/// The fake server's devices: its system disk, and an unused disk.
-pub fn devices() -> Vec<Device> {
-    let system = DeviceUse::Other { what: "is the system disk".into(), empty_with: None };
-    let device = |path: &str, name: &str, in_use| Device {
-        path: path.into(),
-        name: name.into(),
-        model: "WDC".into(),
-        size_mib: 1 << 20,
-        in_use,
-    };
-    vec![device("/dev/sda", "ata-WDC_1", Some(system)), device("/dev/sdb", "ata-WDC_2", None)]
-}
-
-/// The fake server's result of adding the device at `path`.
-pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
-    let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: None };
-    match path {
-        "/dev/sdb" => Ok((disk, seen)),
-        other => Err(format!("{other} is not unused")),
-    }
-}
 
 const DISKS: &str = "/v1/nodes/n1/disks";
 

@@ -2,25 +2,12 @@
 
 use std::time::Duration;
 
-use scp_api::{
-    history::{Object, Reading, Row},
-    v1::History,
-};
+use scp_api::{history::Row, v1::History};
 use scp_model::{NodeId, ResourceId};
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::{apps::push, city::FakeCity};
-
-/// The last sample of every node of the test's cluster.
-pub fn readings(node: NodeId) -> Vec<(Object, Reading)> {
-    let id = ResourceId::from_u128(5);
-    vec![
-        (Object::Node(node), vec![Some(1.5), Some(8.0)]),
-        (Object::Volume(id), vec![Some(4096.0), None, Some(1.0), Some(0.0)]),
-        (Object::Database(id), vec![Some(3.0), Some(70.0), Some(0.0), Some(1024.0), Some(2048.0)]),
-    ]
-}
 
 /// Sets a node's metrics history; `None` makes the node hang.
 fn record(city: &FakeCity, node: NodeId, rows: Option<Vec<Row>>) {

@@ -16,6 +16,7 @@ mod cities;
 mod city;
 mod cluster;
 mod cluster_connections;
+mod cluster_replies;
 mod cluster_storage;
 mod compute;
 mod concealment;

@@ -5,8 +5,8 @@ use scp_acceptance::args::{Demo, Disk, Power};
 
 use crate::test;
 
-/// Default fuzzing time: long enough for libFuzzer to get beyond its initial corpus, short enough for every test run.
-const FUZZ_SECONDS: u64 = 20;
+/// Default fuzzing time of each target: long enough for libFuzzer to get well beyond its seeds.
+const FUZZ_SECONDS: u64 = 300;
 
 /// What a contributor and CI run.
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]
@@ -60,10 +60,11 @@ pub enum Task {
     Verify,
     /// Fix the format and the lints that can be fixed automatically
     Fix,
-    /// Fuzz each decoder
+    /// Fuzz all targets, or the named ones
     Fuzz {
         #[arg(long, default_value_t = FUZZ_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
         seconds: u64,
+        targets: Vec<String>,
     },
     /// Run all benchmarks, or the named one
     Bench {

@@ -1,10 +1,15 @@
-//! `cargo xtask fuzz`: fuzzes every decoder.
+//! `cargo xtask fuzz`: fuzzes the targets of `tools/fuzz`, one on each core.
 //!
-//! The targets in tools/fuzz/ have cargo-fuzz's layout, so cargo-fuzz runs them too. This task builds them with the stable
-//! compiler, which can run LLVM's coverage instrumentation pass. The address sanitizer needs a nightly compiler and is not
-//! used: our crates deny unsafe code.
+//! The stable compiler can run LLVM's coverage pass, which `tools/fuzz/rustc.sh` adds to our own crates. The address
+//! sanitizer needs a nightly compiler and is not used: our crates deny unsafe code.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs::{self, File},
+    path::PathBuf,
+    process::Command,
+    sync::Mutex,
+    thread,
+};
 
 use anyhow::{Context, Result, bail};
 use scp_acceptance::{
@@ -13,75 +18,93 @@ use scp_acceptance::{
     progress,
 };
 
-/// The compiler flags of cargo-fuzz, without those that need a nightly compiler.
-const RUSTFLAGS: &str = "-Cpasses=sancov-module \
-    -Cllvm-args=-sanitizer-coverage-level=4 \
-    -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
-    -Cllvm-args=-sanitizer-coverage-pc-table \
-    -Cllvm-args=-sanitizer-coverage-trace-compares \
-    -Ccodegen-units=1 --cfg=fuzzing";
+/// How many lines of a failed target's log are shown.
+const SHOWN_LINES: usize = 20;
 
-/// The target triple. It is passed explicitly, so that the flags apply to our crates and not to build scripts.
-const TRIPLE: &str = "x86_64-unknown-linux-gnu";
-
-/// Runs each fuzz target for `seconds`. The corpora are stored with the build output, and grow from run to
-/// run. An input that crashes a target is saved in `fuzz/artifacts/TARGET/`, and reported.
-pub fn fuzz(seconds: u64) -> Result<()> {
-    packages::install(&[Step::Build, Step::Fuzz])?;
-    let dir = cargo::target_dir()?.join("fuzz");
-    progress!("compiling the fuzz targets");
-    let mut build = cargo(&["build", "--target", TRIPLE, "--bins", "--target-dir"]);
-    build.arg(&dir).current_dir(cargo::root().join("tools/fuzz")).env("RUSTFLAGS", RUSTFLAGS);
-    cargo::run(&mut build)?;
-    let mut failed = Vec::new();
-    for name in targets()? {
-        if let Err(error) = run_target(&name, &dir, seconds) {
-            progress!("fuzzing {name}: {error:#}");
-            failed.push(name);
-        } else {
-            progress!("fuzzed: {name}");
-        }
+/// Runs the named targets, or all, for `seconds` each. A target's corpus, its log and the inputs that made it fail are in
+/// `fuzz/TARGET` of the build output. The corpus grows from run to run.
+pub fn fuzz(seconds: u64, names: &[String]) -> Result<()> {
+    let fuzzer = Fuzzer::build()?;
+    let all = fuzzer.prepare()?;
+    if let Some(unknown) = names.iter().find(|name| !all.contains(name)) {
+        bail!("there is no fuzz target {unknown}; there are: {}", all.join(", "));
     }
+
+    let waiting = Mutex::new(if names.is_empty() { all.iter() } else { names.iter() });
+    let next = || waiting.lock().expect("no thread panics with the lock").next();
+    let failed = Mutex::new(Vec::new());
+    let work = || {
+        while let Some(name) = next() {
+            if let Err(error) = fuzzer.run(name, seconds) {
+                progress!("fuzzing {name}: {error:#}");
+                failed.lock().expect("no thread panics with the lock").push(name.as_str());
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+
+    let failed = failed.lock().expect("no thread panics with the lock").join(", ");
     match failed.is_empty() {
         true => Ok(()),
-        false => bail!("fuzzing found something in: {}", failed.join(", ")),
+        false => bail!("fuzzing found something in: {failed}"),
     }
 }
 
-/// Names of the targets: the files in tools/fuzz/fuzz_targets.
-fn targets() -> Result<Vec<String>> {
-    let dir = cargo::root().join("tools/fuzz/fuzz_targets");
-    let entries = fs::read_dir(&dir).with_context(|| format!("{} cannot be read", dir.display()))?;
-    let names = entries.flatten().filter_map(|entry| entry.file_name().to_str().map(String::from));
-    let mut names: Vec<_> = names.filter_map(|name| name.strip_suffix(".rs").map(String::from)).collect();
-    names.sort();
-    if names.is_empty() {
-        bail!("{} holds no target", dir.display());
-    }
-    Ok(names)
+struct Fuzzer {
+    program: PathBuf,
+    dir: PathBuf,
 }
 
-fn run_target(name: &str, dir: &std::path::Path, seconds: u64) -> Result<()> {
-    let corpus = dir.join("corpus").join(name);
-    let artifacts = cargo::root().join("tools/fuzz/artifacts").join(name);
-    for dir in [&corpus, &artifacts] {
-        fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+impl Fuzzer {
+    fn build() -> Result<Self> {
+        packages::install(&[Step::Build, Step::Fuzz])?;
+        progress!("compiling the fuzz targets");
+        // Select the whole workspace, so that the third-party crates have the features with which the tests built them.
+        let mut build = cargo(&["build", "--locked", "--workspace", "--example", "libfuzzer"]);
+        build.args(["--features", "scp-fuzz/libfuzzer"]);
+        cargo::run(build.env("RUSTC_WORKSPACE_WRAPPER", cargo::root().join("tools/fuzz/rustc.sh")))?;
+
+        let output = cargo::target_dir()?;
+        Ok(Self { program: output.join("debug/examples/libfuzzer"), dir: output.join("fuzz") })
     }
-    let program: PathBuf = dir.join(TRIPLE).join("debug").join(name);
-    let done = std::process::Command::new(&program)
-        .arg(&corpus)
-        .arg(format!("-max_total_time={seconds}"))
-        .arg(format!("-artifact_prefix={}/", artifacts.display()))
-        // Treat excessive time or memory for one small input as a failure too.
-        .args(["-timeout=10", "-rss_limit_mb=1024", "-print_final_stats=1"])
-        .output()
-        .with_context(|| format!("{} cannot be started", program.display()))?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    if !done.status.success() {
-        let end: Vec<_> = said.lines().rev().take(20).collect();
-        bail!("{}\n{}", done.status, end.into_iter().rev().collect::<Vec<_>>().join("\n"));
+
+    /// Writes the seeds and dictionaries, and returns the names of all targets.
+    fn prepare(&self) -> Result<Vec<String>> {
+        let names = scp_servers::output(Command::new(&self.program).env("SCP_FUZZ_PREPARE", &self.dir))?;
+        Ok(names.lines().map(str::to_owned).collect())
     }
-    let executed = said.lines().find_map(|line| line.strip_prefix("stat::number_of_executed_units:"));
-    progress!("{name}: {} inputs", executed.unwrap_or(" an unknown number of").trim());
-    Ok(())
+
+    fn run(&self, name: &str, seconds: u64) -> Result<()> {
+        let dir = self.dir.join(name);
+        let log = dir.join("log");
+        let status = Command::new(&self.program)
+            .current_dir(&dir)
+            .env("SCP_FUZZ_TARGET", name)
+            .args(["corpus", "-dict=dictionary", "-print_final_stats=1"])
+            .arg(format!("-max_total_time={seconds}"))
+            // Treat excessive time or memory for one small input as a failure too.
+            .args(["-timeout=30", "-rss_limit_mb=2048"])
+            .stderr(File::create(&log).with_context(|| format!("{} cannot be written", log.display()))?)
+            .status()
+            .with_context(|| format!("{} cannot be started", self.program.display()))?;
+
+        let said = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+        let lines: Vec<&str> = said.lines().collect();
+        if !status.success() {
+            let panic = lines.iter().position(|line| line.contains("panicked at"));
+            let shown = &lines[panic.unwrap_or(lines.len().saturating_sub(SHOWN_LINES))..];
+            let shown = shown[..shown.len().min(SHOWN_LINES)].join("\n");
+            let repeat = format!("SCP_FUZZ_TARGET={name} {} {}/*-*", self.program.display(), dir.display());
+            bail!("{status}\n{shown}\nTo repeat it: {repeat}");
+        }
+
+        // libFuzzer's last line of progress has the number of inputs and the coverage.
+        let summary = lines.iter().rfind(|line| line.contains("DONE")).copied().unwrap_or_default();
+        progress!("fuzzed {name}: {}", summary.trim_start_matches('#').replace("\tDONE  ", " inputs,"));
+        Ok(())
+    }
 }

@@ -49,7 +49,7 @@ fn run(task: Task) -> Result<()> {
         Task::Test { steps } => test::test(&steps),
         Task::Verify => verify::verify(),
         Task::Fix => verify::fix(),
-        Task::Fuzz { seconds } => fuzz::fuzz(seconds),
+        Task::Fuzz { seconds, targets } => fuzz::fuzz(seconds, &targets),
         Task::Bench { name, json } => bench::bench(name.as_deref(), json),
         Task::Chaos(options) => chaos::chaos(&options),
         Task::Nightly { list: false, options, since } => nightly::nightly(&options, since.as_deref()),

@@ -1,13 +1,9 @@
 //! The upgrade of all servers, with a stand-in for `debian/upgrade`. `cargo xtask demo upgrade` runs that script.
 
-use std::{
-    collections::BTreeMap,
-    sync::{MutexGuard, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use axum::http::Method;
-use scp_api::cluster::upgrade::{Phase, Status, Step};
+use scp_api::cluster::upgrade::{Phase, Status};
 use scp_model::{
     Actor, Command, Level, NodeId, ResourceId, command::AssignReplica, node::Compute, volume::Contents,
 };
@@ -15,33 +11,7 @@ use scp_state::level::ROLLBACK_MS_MAX;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::city::{FakeCity, TestCluster};
-
-fn status(phase: Phase) -> Status {
-    Status { phase, version: "2".into(), needs_reboot: false, message: String::new() }
-}
-
-impl TestCluster {
-    pub fn packages(&self) -> MutexGuard<'_, BTreeMap<NodeId, Status>> {
-        self.upgrades.lock().expect("no panic")
-    }
-
-    /// Simulates a step of `debian/upgrade`. By default every server except the local node has updates, and installs
-    /// them instantly. If the status message is `slow`, the installation lasts until the test completes it.
-    pub fn step_upgrade(&self, node: NodeId, step: Step) -> Status {
-        let first = if node == self.node { Phase::Current } else { Phase::Prepared };
-        let mut all = self.packages();
-        let it = all.entry(node).or_insert_with(|| status(first));
-        it.phase = match (step, it.phase) {
-            (Step::Install, Phase::Prepared) if it.message == "slow" => Phase::Installing,
-            (Step::Install, Phase::Prepared) => Phase::Installed,
-            (Step::Keep, Phase::Installed) => Phase::Kept,
-            (Step::RollBack, Phase::Installed) => Phase::RolledBack,
-            (_, phase) => phase,
-        };
-        it.clone()
-    }
-}
+use crate::{city::FakeCity, cluster_replies::status};
 
 /// Starts an upgrade of two servers. Returns the city, the server that is installing, and the operation's path.
 async fn installing() -> (FakeCity, NodeId, String) {

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{fuzz, package, verify};
 
-/// Fuzzing here is a smoke test: the long runs are `cargo xtask fuzz --seconds 3600`.
-const FUZZ_SECONDS: u64 = 5;
+/// Each target's time in the nightly run. Its corpus is kept, so the nights add up.
+const FUZZ_SECONDS: u64 = 60;
 
 pub type TestStep = (&'static str, fn() -> Result<Counts>);
 
@@ -59,7 +59,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("residency", suites::residency),
     ("two-cities", suites::two_cities),
     ("seeds", suites::seeds),
-    ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
+    ("fuzz", || fuzz::fuzz(FUZZ_SECONDS, &[]).map(|()| ONE_PASSED)),
     ("guest", || guest::check().map(|()| ONE_PASSED)),
     ("debian", || debian::first_day(&package::for_emulation()?).map(|()| ONE_PASSED)),
     ("debian-storage", || debian::storage(&package::for_emulation()?).map(|()| ONE_PASSED)),

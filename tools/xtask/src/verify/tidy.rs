@@ -206,9 +206,7 @@ fn is_reached(tree: &Tree, path: &str) -> bool {
     let folder = dir.rsplit('/').next().unwrap_or_default();
     let is_root = matches!(file, "lib.rs" | "main.rs" | "build.rs");
     // Cargo compiles each of these files as a crate root.
-    if is_root
-        || (file != "mod.rs" && ["tests", "benches", "examples", "bin", "fuzz_targets"].contains(&folder))
-    {
+    if is_root || (file != "mod.rs" && ["tests", "benches", "examples", "bin"].contains(&folder)) {
         return true;
     }
     // Crates of one top-level folder can share a test module through `#[path]`.

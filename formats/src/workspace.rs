@@ -16,8 +16,6 @@ pub struct Workspace {
     pub limits: Limits,
     /// The directory for temporary files, which have no names; `None` for the system's default.
     pub directory: Option<PathBuf>,
-    /// Creates named temporary files in `directory` and does not delete them, so that the caller can overwrite their contents.
-    pub keeps_files: bool,
     /// Flag that another thread sets to end the work early. Any result is then incomplete, and must be
     /// discarded.
     pub stop: Arc<AtomicBool>,
@@ -25,10 +23,6 @@ pub struct Workspace {
 
 impl Workspace {
     pub fn temporary_file(&self) -> Result<File> {
-        if let Some(directory) = self.directory.as_ref().filter(|_| self.keeps_files) {
-            let kept = tempfile::NamedTempFile::new_in(directory).and_then(|file| Ok(file.keep()?.0));
-            return kept.map_err(Error::temporary);
-        }
         self.directory
             .as_ref()
             .map_or_else(tempfile::tempfile, tempfile::tempfile_in)

@@ -1,7 +1,7 @@
 //! Temporary copies of raw archives on this node, and the [readers](super::reader) that work on them.
 //!
 //! # Guarantees
-//! - Each file is [overwritten](scp_host::shredder) and removed after its request, also after a crash.
+//! - Each file is on an encrypted [temporary disk](scp_host::fscrypt), which ends with its request, also in a crash.
 //! - Their number and size, the number of readers and a reader's time are bounded, and [`RESERVE_BYTES`] of the disk stay free.
 
 use std::{fs::File, io, sync::Arc, time::Duration};
@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     errors::internal,
     problem::{Code, shown},
-    reader::{Failure, Files, Reader, jobs::Job, shredder},
+    reader::{Failure, Files, Reader, jobs::Job},
 };
 use crate::v1::Problem;
 
@@ -76,17 +76,14 @@ impl Staging {
             file.write_all(&bytes.map_err(broken)?).await.map_err(|error| unwritten(&error))?;
         }
         file.flush().await.map_err(|error| unwritten(&error))?;
+        file.sync_data().await.map_err(|error| unwritten(&error))?;
         Ok((file.into_std().await, room))
     }
 
     /// A file that is removed once it is closed.
     pub(crate) async fn new_file(&self) -> Result<File, Problem> {
-        let Reader { program, directory } = self.reader.clone();
-        let create = move || match program {
-            Some(_) => shredder(&directory).create_file(&uuid::Uuid::new_v4().to_string()),
-            None => tempfile::tempfile_in(directory),
-        };
-        let file = spawn_blocking(create).await;
+        let reader = self.reader.clone();
+        let file = spawn_blocking(move || reader.temporary_file()).await;
         file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
     }
 

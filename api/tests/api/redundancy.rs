@@ -167,8 +167,9 @@ async fn a_damaged_share_is_named_and_the_remedy_counts_only_intact_ones() {
 }
 
 #[tokio::test]
-async fn a_volume_over_a_private_image_is_counted_apart() {
+async fn a_volume_over_a_private_image_is_counted_apart_until_images_are_encrypted() {
     let (city, _) = encrypted().await;
+    city.cluster.state.lock().unwrap().level = scp_model::Level::FOURTH;
     city.image("restored").await;
     create(&city, "/v1/volumes", json!({ "name": "empty", "size_mib": 8 })).await;
     assert!(!city.get("admin", "/v1/status").await.ok()["notes"].to_string().contains("private images"));
@@ -176,6 +177,9 @@ async fn a_volume_over_a_private_image_is_counted_apart() {
     assert_eq!(city.get("admin", "/v1/encryption").await.ok()["volumes_on_private_images"], 1);
     let notes = city.get("admin", "/v1/status").await.ok()["notes"].to_string();
     assert!(notes.contains("began as private images"), "{notes}");
+
+    city.cluster.state.lock().unwrap().level = scp_model::Level::FIFTH;
+    assert_eq!(city.get("admin", "/v1/encryption").await.ok()["volumes_on_private_images"], 0);
 }
 
 #[tokio::test]

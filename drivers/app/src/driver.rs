@@ -15,6 +15,7 @@ use rustix::process::{Signal, kill_process, kill_process_group};
 use scp_host::{
     file::{ignore_missing, make_dir, make_private_dir, names, replace, sync_dir},
     lock, process,
+    shredder::Shredder,
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
@@ -34,7 +35,7 @@ use tokio::{
 };
 
 use crate::{
-    filesystem::{self, written::WrittenFiles},
+    filesystem::{self, plain, written::WrittenFiles},
     job::{Job, LoginSearch},
     layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, read_json},
     logs, network, supervisor,
@@ -88,7 +89,7 @@ impl Instances {
         if let Some(run) = state(&paths)? {
             return Ok(InstanceFact { key, run });
         }
-        filesystem::release(&paths).await?;
+        self.release(&paths).await?;
         let spec = self.write_spec(order, inputs)?;
         network::ensure(&spec).await?;
         let mut command = Command::new(&self.config.program);
@@ -192,7 +193,14 @@ impl Instances {
 
     /// The archive of a build that has `Succeeded`, until the build is removed.
     pub fn build_result(&self, key: InstanceKey) -> PathBuf {
-        self.config.instance(key).result()
+        let paths = self.config.instance(key);
+        let [_, plain_result] = paths.plain_files();
+        if paths.result().exists() { paths.result() } else { plain_result }
+    }
+
+    /// Returns the shredder, which overwrites the unencrypted files of release 0.4. The caller must run its sweep periodically.
+    pub fn shredder(&self) -> Shredder {
+        self.config.shredder()
     }
 
     /// Updates the city's settings. Running instances apply them within a second.
@@ -208,23 +216,24 @@ impl Instances {
     /// unless an instance uses them. Also deletes the leftovers of absent instances. Blocks while it deletes.
     pub fn retain(&self, apps: &BTreeSet<ResourceId>, archives: &BTreeSet<Digest>) -> io::Result<()> {
         let abandoned = self.delete_abandoned();
-        let Config { data, run, logs, .. } = &self.config;
-        let trash = data.join("trash");
-        ignore_missing(fs::remove_dir_all(&trash))?;
+        let Config { data, logs, .. } = &self.config;
+        plain::empty_trash(&self.config)?;
+
         let store = lock(&self.store);
-        let (mut apps, mut archives) = (apps.clone(), archives.clone());
+        let mut apps = apps.clone();
+        let mut archives = archives.clone();
+        let mut plain_archives = BTreeSet::new();
         for key in self.keys()? {
+            let paths = self.config.instance(key);
             apps.insert(key.app);
-            archives.extend(archives_of(&self.config.instance(key))?);
+            plain::track_instance(&self.config, &paths)?;
+            let Some(used) = read_json::<UsedArchives>(&paths.spec())? else { continue };
+            archives.extend([Some(used.order.code), used.order.root].into_iter().flatten());
+            plain_archives.extend((!used.is_encrypted).then_some(used.order.code));
         }
-        for name in names(&data.join("unpacked"))? {
-            let digest = name.split('.').next().and_then(|digest| digest.parse().ok());
-            if !digest.is_some_and(|digest| archives.contains(&digest)) {
-                make_dir(&trash)?;
-                ignore_missing(fs::remove_file(run.join("unpacked").join(&name)))?;
-                fs::rename(data.join("unpacked").join(&name), trash.join(&name))?;
-            }
-        }
+        filesystem::retain_archives(&self.config, &archives)?;
+        plain::retain(&self.config, &archives, &plain_archives)?;
+
         let is_gone = |name: &String| name.parse().is_ok_and(|app| !apps.contains(&app));
         for name in names(&data.join("ids"))?.into_iter().filter(is_gone) {
             fs::remove_file(data.join("ids").join(name))?;
@@ -233,7 +242,7 @@ impl Instances {
             fs::remove_dir_all(logs.join(name))?;
         }
         drop(store);
-        ignore_missing(fs::remove_dir_all(&trash)).and(abandoned)
+        plain::empty_trash(&self.config).and(abandoned)
     }
 
     /// Appends a message from the platform to an application's log.
@@ -324,6 +333,7 @@ impl Instances {
             make_dir(base)?;
             make_dir(&base.join("instances"))?;
             make_private_dir(&base.join("unpacked"))?;
+            make_private_dir(&base.join("archives"))?;
         }
         Ok(())
     }
@@ -341,7 +351,14 @@ impl Instances {
         chown(&paths.run, None, Some(first_id))?;
         fs::set_permissions(&paths.run, fs::Permissions::from_mode(0o710))?;
         let named_service = order.service.clone();
-        let mut spec = Spec { config, order: order.clone(), inputs: inputs.clone(), first_id, named_service };
+        let mut spec = Spec {
+            config,
+            order: order.clone(),
+            inputs: inputs.clone(),
+            first_id,
+            named_service,
+            is_encrypted: true,
+        };
         if spec.runs_once() && order.service.is_none() {
             spec.order.service = order.program.default_service();
         }
@@ -389,9 +406,16 @@ impl Instances {
         }
     }
 
+    /// Kills an instance's sandbox, and removes all its disks.
+    async fn release(&self, paths: &Paths) -> io::Result<()> {
+        plain::track_instance(&self.config, paths)?;
+        filesystem::release(paths).await?;
+        filesystem::unmount(paths.result_disk()).await
+    }
+
     async fn delete(&self, key: InstanceKey) -> io::Result<()> {
         let paths = self.config.instance(key);
-        filesystem::release(&paths).await?;
+        self.release(&paths).await?;
         network::remove(key).await?;
         ignore_missing(fs::remove_dir_all(&paths.run))?;
         ignore_missing(fs::remove_dir_all(&paths.data))
@@ -435,18 +459,16 @@ fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Re
     }
 }
 
-/// Returns the archives that an instance uses. Reads only the necessary fields, because an earlier release
-/// may have written the file.
-fn archives_of(paths: &Paths) -> io::Result<Vec<Digest>> {
-    #[derive(serde::Deserialize)]
-    struct Archives {
-        code: Digest,
-        root: Option<Digest>,
-    }
-    #[derive(serde::Deserialize)]
-    struct WithOrder {
-        order: Archives,
-    }
-    let spec = read_json::<WithOrder>(&paths.spec())?;
-    Ok(spec.into_iter().flat_map(|spec| [Some(spec.order.code), spec.order.root]).flatten().collect())
+/// The fields of a [`Spec`] that name its archives. The others are not read, because an earlier release may have written the file.
+#[derive(serde::Deserialize)]
+struct UsedArchives {
+    order: ArchivesOfOrder,
+    #[serde(default)]
+    is_encrypted: bool,
+}
+
+#[derive(serde::Deserialize)]
+struct ArchivesOfOrder {
+    code: Digest,
+    root: Option<Digest>,
 }

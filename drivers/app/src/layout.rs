@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!  DATA/ids/APP                    the application's first user id
-//!  DATA/unpacked/DIGEST.KIND/      an archive's files
-//!  DATA/instances/APP.EPOCH/       disk.img, a task's outcome, a build's result.tar.zst
-//!  RUN/unpacked/DIGEST.KIND        the lock for unpacking; not empty: unpacked since the last boot
-//!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock, disk/
+//!  DATA/unpacked/DIGEST.root/      the files of a runtime's root, which is public
+//!  DATA/instances/APP.EPOCH/       a task's outcome
+//!  DATA/shredder/                  what release 0.4 has unpacked or written, until it is overwritten
+//!  RUN/archives/DIGEST.KIND/       the files of a package or an image, on an encrypted [temporary disk](scp_host::fscrypt)
+//!  RUN/unpacked/DIGEST.KIND.lock   the lock for unpacking; not empty: unpacked since the last boot
+//!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock; the temporary disks disk/ and result/
 //!  …/APP.EPOCH/services/NAME/      the same for each service, in DATA and in RUN
 //!  RUN/city.json
 //!  RUN/proxy.sock                  where `scpd` forwards the requests of builds to the outbound proxy
@@ -18,7 +20,10 @@ use std::{
     time::Duration,
 };
 
-use scp_host::file::{found, names};
+use scp_host::{
+    file::{found, names},
+    shredder::Shredder,
+};
 use scp_model::{
     Epoch, Name, ResourceId,
     app::{
@@ -132,6 +137,9 @@ pub(crate) struct Spec {
     /// The Compose service that the user has selected. If it is running, a terminal opens in its sandbox.
     #[serde(default)]
     pub(crate) named_service: Option<Name>,
+    /// Whether the instance's files are on encrypted disks. Those of an instance that release 0.4 has started are not.
+    #[serde(default)]
+    pub(crate) is_encrypted: bool,
 }
 
 impl Spec {
@@ -200,6 +208,10 @@ impl Config {
         }
     }
 
+    pub(crate) fn shredder(&self) -> Shredder {
+        Shredder(self.data.join("shredder"))
+    }
+
     pub(crate) fn proxy_socket(&self) -> PathBuf {
         self.run.join("proxy.sock")
     }
@@ -221,6 +233,7 @@ pub(crate) struct Paths {
 pub(crate) const TERMINAL_SOCKET: &str = "terminal.sock";
 
 const SERVICES: &str = "services";
+const RESULT: &str = "result.tar.zst";
 
 impl Paths {
     pub(crate) fn service(&self, name: &str) -> Self {
@@ -288,8 +301,14 @@ impl Paths {
         self.disk().join("root")
     }
 
-    pub(crate) fn image(&self) -> PathBuf {
-        self.data.join("disk.img")
+    /// The name that the image of a temporary disk has until it is mounted.
+    pub(crate) fn new_image(&self) -> PathBuf {
+        self.data.join("disk.new")
+    }
+
+    /// The disk and the build's result of an instance that release 0.4 has started.
+    pub(crate) fn plain_files(&self) -> [PathBuf; 2] {
+        ["disk.img", RESULT].map(|name| self.data.join(name))
     }
 
     /// File with the outcome that a task is given if its supervisor is gone.
@@ -302,8 +321,13 @@ impl Paths {
         self.data.join("backoff")
     }
 
+    /// Where the disk with a build's result is mounted. It outlasts the instance's own disk.
+    pub(crate) fn result_disk(&self) -> PathBuf {
+        self.run.join("result")
+    }
+
     pub(crate) fn result(&self) -> PathBuf {
-        self.data.join("result.tar.zst")
+        self.result_disk().join(RESULT)
     }
 }
 

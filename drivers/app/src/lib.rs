@@ -27,6 +27,7 @@
 //! - Instances outlive `scpd`, and a new `scpd` finds them.
 //! - A task or terminal runs once at most: a durable record precedes its start.
 //! - All that an instance writes, except to shares, is on one file system of bounded size, and ends with the instance.
+//! - That file system, unpacked packages and images, and builds' results are encrypted with keys that end with their mounts.
 //! - A persistent instance has its package, its home and its writable paths on a share. What it wrote before it answered a
 //!   request other than `GET` or `HEAD` is durable when the response leaves the supervisor.
 //! - Each application has its own range of user ids on a node. Archives are unpacked within it in a `chroot`, and no

@@ -43,6 +43,12 @@ impl VolumeKey {
         Self(Zeroizing::new(bytes))
     }
 
+    pub fn generate() -> Self {
+        let mut bytes = Zeroizing::new([0; 64]);
+        SystemRandom::new().fill(&mut *bytes).expect("the kernel has randomness after it has booted");
+        Self(bytes)
+    }
+
     pub fn bytes(&self) -> &[u8; 64] {
         &self.0
     }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`file`] | atomic, durable file writes |
 //! | [`shredder`] | overwrites unencrypted files after their last use |
+//! | [`fscrypt`] | encrypted directories, and temporary disks |
 //! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
@@ -20,6 +21,7 @@
 
 pub mod background;
 pub mod file;
+pub mod fscrypt;
 pub mod gateway;
 pub mod keepalive;
 pub mod keys;

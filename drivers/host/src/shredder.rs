@@ -85,29 +85,6 @@ impl Shredder {
         fs::rename(from, to)
     }
 
-    /// Creates a temporary file, which is overwritten once it is closed.
-    pub fn create_file(&self, name: &str) -> io::Result<File> {
-        make_private_dir(&self.0)?;
-        File::options().read(true).write(true).create_new(true).mode(0o600).open(self.0.join(name))
-    }
-
-    /// Creates a temporary directory, whose files are overwritten once the returned lock is closed.
-    pub fn create_dir(&self, name: &str) -> io::Result<(PathBuf, File)> {
-        let path = self.0.join(name);
-        make_private_dir(&self.0)?;
-        // Retry, because a concurrent sweep can remove the new directory before it is locked.
-        loop {
-            let Some(lock) = found(make_private_dir(&path).and_then(|()| File::open(&path)))? else {
-                self.0.metadata()?;
-                continue;
-            };
-            flock(&lock, FlockOperation::LockExclusive)?;
-            if path.try_exists()? {
-                return Ok((path, lock));
-            }
-        }
-    }
-
     /// Sweeps if the disk is short of space for `bytes`, so that removed files make no write fail. A failure is left to
     /// the periodic sweep to report.
     pub fn make_room(&self, bytes: u64) {
@@ -211,6 +188,7 @@ fn try_lease(file: &File) -> io::Result<()> {
     Ok(())
 }
 
+/// Overwrites the files of a directory that a package reader of release 0.4 has left.
 fn shred_dir(dir: &Path) -> io::Result<()> {
     let Some(_lock) = open_unused(dir)? else { return Ok(()) };
     let mut outcome = Ok(());
@@ -297,7 +275,10 @@ mod tests {
     fn a_temporary_directory_is_overwritten_once_it_is_unlocked() {
         let dir = tempfile::tempdir().unwrap();
         let shredder = Shredder(dir.path().join("shredder"));
-        let (path, lock) = shredder.create_dir("reader").unwrap();
+        let path = shredder.0.join("reader");
+        make_private_dir(&path).unwrap();
+        let lock = File::open(&path).unwrap();
+        flock(&lock, FlockOperation::LockExclusive).unwrap();
         fs::write(path.join("spool"), "secret").unwrap();
         let (blocks, live) = (pin(&path.join("spool")), dir.path().join("live"));
         fs::write(&live, "secret").unwrap();

@@ -10,7 +10,7 @@ use scp_host::file::ignore_missing;
 pub use scp_host::file::{make_dir, replace, sync_dir};
 use scp_model::{Epoch, VmId};
 
-use crate::DriverError;
+use crate::{DriverError, encrypted::EncryptedFile};
 
 /// File mode of a guest's disk, seed and console log. Only root and QEMU's user, to whom libvirt gives them,
 /// have access.
@@ -62,7 +62,7 @@ pub fn overlay_of(vms: &Path, vm: VmId, epoch: Epoch) -> PathBuf {
 /// next start uses the intact file.
 pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     let present = match (fs::metadata(base), fs::metadata(link)) {
-        (Ok(base), Ok(link)) => base.ino() == link.ino(),
+        (Ok(base), Ok(link)) => (base.dev(), base.ino()) == (link.dev(), link.ino()),
         // The image was removed from this node; the instance has its own link.
         (Err(error), Ok(_)) if error.kind() == io::ErrorKind::NotFound => true,
         (Err(error), _) => return Err(error),
@@ -70,6 +70,9 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     };
     if present {
         return Ok(());
+    }
+    if let Some(encrypted) = EncryptedFile::at(base) {
+        return encrypted.link(link);
     }
     let half = link.with_extension("new");
     ignore_missing(fs::remove_file(&half))?;

@@ -24,6 +24,7 @@ pub mod connections;
 pub mod console;
 pub mod disk;
 pub mod domain_xml;
+pub mod encrypted;
 #[cfg(feature = "fake")]
 pub mod fake;
 pub mod firmware;

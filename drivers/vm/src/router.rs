@@ -61,6 +61,7 @@ impl Drivers {
             return Ok(());
         }
         for digest in digests {
+            self.images.until_readable(digest).await?;
             // A missing base file may have been removed as irreparable. Do not start the VM, whose own hard
             // link would still lead to the damaged data.
             if !self.images.bases().join(format!("{digest}.img")).exists() {

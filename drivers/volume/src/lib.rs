@@ -46,7 +46,7 @@ mod write;
 
 pub use driver::{Config, Volumes};
 pub use native::{
-    Native,
+    Native, encrypt_unpacked,
     image_checksums::{ImageNeed, maintain_image},
     scrub_unpacked,
 };

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DATA/VOLUME/EPOCH/disk.raw     a replica, under the epoch of its placement; disk.qcow2 before its conversion
-//! DATA/VOLUME/EPOCH/base.img     the image that it is a clone of; base.raw is a qcow2 image unpacked
+//! DATA/VOLUME/EPOCH/base.img     the image that it is a clone of; base.raw is a qcow2 image unpacked. Symlinks, if it is encrypted
 //! DATA/VOLUME/EPOCH/image.sums   the checksums of the image's blocks
 //! DATA/unpacked                  one more link to each base.raw and image.sums, by which replicas share them
 //! DATA/shredder                  the last link to each base.raw, by which it is overwritten

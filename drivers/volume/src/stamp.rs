@@ -224,6 +224,9 @@ impl ReplicaFiles {
 
     fn has_intact_base(&self) -> io::Result<bool> {
         let Some(length) = self.base_length()? else { return Ok(true) };
+        if scp_drivers::encrypted::is_locked(&self.dir.join(BASE)) {
+            return Err(io::Error::other(scp_host::keys::Locked));
+        }
         Ok(found(fs::metadata(self.dir.join(BASE)))?.is_some_and(|base| base.len() == length))
     }
 

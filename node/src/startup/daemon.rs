@@ -379,9 +379,15 @@ impl Daemon {
         }
         self.is_erased.store(true, Ordering::Relaxed);
         let data_dir = self.config.data_dir.clone();
-        Ok(tokio::task::spawn_blocking(move || crate::erase::erase(&data_dir))
-            .await
-            .map_err(anyhow::Error::from)??)
+        let apps = self.server.engines.apps.clone();
+        let encrypted = self.server.images.encrypted_files();
+        let erase = move || -> Result<()> {
+            apps.map_or(Ok(()), |apps| apps.remove_unpacked())?;
+            crate::erase::erase(&data_dir)?;
+            // This unmounts the disks whose files have just been removed.
+            Ok(encrypted.map_or(Ok(()), |files| files.open())?)
+        };
+        Ok(tokio::task::spawn_blocking(erase).await.map_err(anyhow::Error::from)??)
     }
 
     /// Implements `scpctl recover`: all other voters are lost for good, and the city continues with this

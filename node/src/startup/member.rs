@@ -61,7 +61,10 @@ use crate::{
     vault::{VaultExpiry, Vaults, runs::VaultRuns},
     volume_backups::VolumeBackups,
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
-    workloads::volume_checks::ImageRepair,
+    workloads::{
+        image_encryption::{self, ImageEncryption},
+        volume_checks::ImageRepair,
+    },
 };
 
 /// The inputs for starting a member.
@@ -99,8 +102,7 @@ impl Member {
         let listener =
             server_checks::listen(address).with_context(|| format!("cannot listen on {address}"))?;
         let published = Published::default();
-        crate::encryption::follow(published.clone(), &start.server.custody);
-        crate::outbound::follow(published.clone(), start.server.custody.keyring());
+        follow_state(&published, &start.server);
         let clock = Arc::new(CityClock::new(start.clock.clone()));
         let issuer = Arc::new(Issuer {
             directory: start.directory.clone(),
@@ -183,6 +185,15 @@ impl Member {
             let _ = tokio::task::spawn_blocking(move || archive.synced()).await;
         }
     }
+}
+
+/// Connects what reads the state by itself. Call it before any entry is applied.
+fn follow_state(published: &Published, server: &Server) {
+    crate::encryption::follow(published.clone(), &server.custody);
+    crate::outbound::follow(published.clone(), server.custody.keyring());
+
+    let published = published.clone();
+    server.images.encrypt_if(move |image| image_encryption::is_private(&published.state(), image));
 }
 
 /// Opens the audit log. If that fails, the server runs without one, and reports the failure when the log is
@@ -302,9 +313,10 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
-    let mut shredders = vec![scp_api::server::reader::shredder(data_dir), start.server.images.shredder()];
-    shredders.extend(start.server.engines.volumes.iter().map(|it| it.paths().shredder()));
-    core.start_service(Shredding(shredders));
+    core.start_service(Shredding::new(data_dir, &start.server));
+    if let Some(encryption) = ImageEncryption::new(proposer.clone(), &start.server) {
+        core.start_service(encryption);
+    }
     let scrub = ImageScrub(start.server.images.clone());
     core.start_service(ImageAndCopyScrub(scrub, start.server.engines.volumes.clone()));
     if let Some(volumes) = start.server.engines.volumes.clone() {

@@ -60,16 +60,13 @@ impl Server {
         scp_host::background::join(&volumes_run_dir(config))
             .context("cannot open the budget for background work")?;
         let chunks = Arc::new(MeshChunks::default());
-        let images = Images::open(config.data_dir.join("images"), chunks.clone())
-            .await
-            .context("cannot open the image store")?;
-        let run = std::path::absolute(volumes_run_dir(config))?.with_file_name("conversions");
-        let images = Arc::new(images.with_conversion(run).await.context("cannot open the image store")?);
+        let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
+        let images = open_images(config, chunks.clone(), custody.keyring()).await;
+        let images = Arc::new(images.context("cannot open the image store")?);
         let (networks, connections, why) = match config.accelerator {
             Accelerator::None => (None, unconnected(), None),
             Accelerator::Auto | Accelerator::Kvm | Accelerator::Tcg => open_networks(config).await,
         };
-        let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
         let open = |accelerator| open(config, &images, accelerator, &connections, custody.keyring(), clock);
         let (hypervisor, compute) = match config.accelerator {
             Accelerator::None => switched_off(),
@@ -140,6 +137,17 @@ impl Server {
             compute: self.compute.borrow().clone(),
         })
     }
+}
+
+async fn open_images(config: &Config, chunks: Arc<MeshChunks>, keys: Keyring) -> Result<Images> {
+    let run = std::path::absolute(volumes_run_dir(config))?;
+    let images = Images::open(config.data_dir.join("images"), chunks).await?;
+    let images = images.with_conversion(run.with_file_name("conversions")).await?;
+    // Mount no disks from inside another program, such as a test, or without the right to do so.
+    if config.reader.is_none() || !rustix::process::geteuid().is_root() {
+        return Ok(images);
+    }
+    Ok(images.with_encryption(&run.with_file_name("encrypted"), keys)?)
 }
 
 /// The reserved resources, never more than a quarter of the server, so that a small one can run something

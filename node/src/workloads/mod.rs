@@ -7,6 +7,7 @@ pub(crate) mod database_certificates;
 pub mod databases;
 pub(crate) mod disks;
 pub(crate) mod firmware;
+pub(crate) mod image_encryption;
 pub(crate) mod jobs;
 pub(crate) mod leftovers;
 pub mod metadata;

@@ -1,13 +1,13 @@
 //! Checks the images on this node for damage. A damaged chunk is removed; the agent then finds it missing, reports that, and
 //! fetches it again. Also overwrites removed images and uploads.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use scp_drivers::Images;
 use scp_host::shredder::Shredder;
 
-use crate::services::Service;
+use crate::{server::Server, services::Service};
 
 /// Interval between scrubs. Every chunk is read once a week, as storage arrays do.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -18,7 +18,20 @@ const AFTER_START: Duration = Duration::from_secs(3600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Overwrites the removed images and uploads that nothing uses any more.
-pub(crate) struct Shredding(pub(crate) Vec<Shredder>);
+pub(crate) struct Shredding {
+    images: Arc<Images>,
+    others: Vec<Shredder>,
+}
+
+impl Shredding {
+    pub(crate) fn new(data_dir: &Path, server: &Server) -> Self {
+        // The first has the uploads that release 0.4 has staged.
+        let mut others = vec![Shredder(data_dir.join("shredder"))];
+        others.extend(server.engines.volumes.iter().map(|volumes| volumes.paths().shredder()));
+        others.extend(server.engines.apps.iter().map(|apps| apps.shredder()));
+        Self { images: server.images.clone(), others }
+    }
+}
 
 impl Service for Shredding {
     const NAME: &str = "shredder";
@@ -26,7 +39,7 @@ impl Service for Shredding {
 
     async fn reconcile(&mut self) -> Result<()> {
         let mut outcome = Ok(());
-        for shredder in self.0.clone() {
+        for shredder in [self.images.shredders(), self.others.clone()].concat() {
             outcome = outcome.and(shredder.sweep_detached(()).await);
         }
         Ok(outcome?)

@@ -14,14 +14,14 @@ use std::{
     fs::File,
     io,
     os::fd::OwnedFd,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
     time::Duration,
 };
 
 use scp_host::{
+    fscrypt::{self, TemporaryDisk},
     program::{Limit, wait},
-    shredder::Shredder,
 };
 use scp_package::{ErrorKind, Limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -40,16 +40,11 @@ const READ_WITHIN: Duration = Duration::from_secs(120);
 const MEMORY_MIB_MAX: u64 = 512;
 /// Maximum size of a result. The findings of a large package take a few hundred KiB.
 const RESULT_BYTES_MAX: u64 = 8 << 20;
+/// Size of a temporary disk, which is sparse. The limits on uploads and packages are lower.
+const DISK_MIB: u64 = 64 << 10;
 
 /// Starts this program with the argument [`COMMAND`].
 pub type Program = fn() -> io::Result<Command>;
-
-/// Returns the shredder, which overwrites and deletes staged uploads and the package readers' temporary
-/// files. A node that has a [`Program`] must run its sweep periodically.
-pub fn shredder(staging_dir: &Path) -> Shredder {
-    // Use a dedicated subdirectory whose name an administrator is unlikely to use, because a sweep destroys every file in it.
-    Shredder(staging_dir.join("shredder"))
-}
 
 #[derive(Serialize, Deserialize)]
 struct Order {
@@ -58,9 +53,6 @@ struct Order {
     bytes_max: u64,
     /// An empty directory that serves as the child process's root directory and holds its temporary files.
     directory: PathBuf,
-    /// Whether to leave temporary files in place, so that the shredder can overwrite them before deleting them.
-    #[serde(default)]
-    keeps_files: bool,
 }
 
 /// Why a job has no result.
@@ -106,18 +98,47 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
+    /// Creates an encrypted place for a tenant's bytes. Returns `None` in a simulation, and without the right to mount. This blocks.
+    fn temporary_disk(&self) -> io::Result<Option<TemporaryDisk>> {
+        if self.program.is_none() || !rustix::process::geteuid().is_root() {
+            return Ok(None);
+        }
+        let name = self.directory.join(format!(".upload-{}", uuid::Uuid::new_v4()));
+        TemporaryDisk::create(&name, DISK_MIB).map(Some)
+    }
+
+    /// Creates a file that ends when it is closed. This blocks.
+    pub(crate) fn temporary_file(&self) -> io::Result<File> {
+        match self.temporary_disk()? {
+            Some(disk) => tempfile::tempfile_in(disk.path()),
+            None => tempfile::tempfile_in(&self.directory),
+        }
+    }
+
     pub(crate) async fn run<T: DeserializeOwned>(
         &self,
         job: Job,
         files: Files,
         bytes_max: u64,
     ) -> Result<T, Failure> {
-        let order =
-            Order { job, bytes_max, directory: self.directory.clone(), keeps_files: self.program.is_some() };
-        let result = match self.program {
-            Some(program) => in_child(program, order, files).await?,
-            None => on_thread(move || order.execute(files)).await??,
+        let Some(program) = self.program else {
+            let order = Order { job, bytes_max, directory: self.directory.clone() };
+            let result = on_thread(move || order.execute(files)).await??;
+            return Ok(serde_json::from_str(&result).map_err(io::Error::other)?);
         };
+
+        let reader = self.clone();
+        let disk = on_thread(move || reader.temporary_disk()).await??;
+        let directory = disk.as_ref().map_or_else(|| self.directory.clone(), TemporaryDisk::path);
+        let output = files.output.as_ref().map(File::try_clone).transpose()?;
+        let result = in_child(program, Order { job, bytes_max, directory }, files).await?;
+
+        // A full server fails the writes to a temporary disk only now.
+        let flush = move || {
+            disk.map_or(Ok(()), |disk| fscrypt::flush(&disk.path()))?;
+            output.map_or(Ok(()), |file| file.sync_data())
+        };
+        on_thread(flush).await??;
         Ok(serde_json::from_str(&result).map_err(io::Error::other)?)
     }
 }
@@ -128,12 +149,7 @@ impl Order {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
         self.job.execute(
             files,
-            scp_package::Workspace {
-                limits,
-                directory: Some(self.directory),
-                keeps_files: self.keeps_files,
-                ..Default::default()
-            },
+            scp_package::Workspace { limits, directory: Some(self.directory), ..Default::default() },
         )
     }
 }
@@ -144,9 +160,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 }
 
 async fn in_child(program: Program, order: Order, files: Files) -> Result<String, Failure> {
-    let (parent, name) = (shredder(&order.directory), format!(".reader-{}", uuid::Uuid::new_v4()));
-    let (directory, _lock) = on_thread(move || parent.create_dir(&name)).await??;
-    let order = serde_json::to_vec(&Order { directory, ..order }).map_err(io::Error::other)?;
+    let order = serde_json::to_vec(&order).map_err(io::Error::other)?;
     let (mut socket, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
     theirs.set_nonblocking(false)?;

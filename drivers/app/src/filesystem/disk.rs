@@ -1,20 +1,17 @@
-//! An instance's own disk, and the overlays whose writes go to it.
+//! An instance's own disk, which is encrypted and [temporary](scp_host::fscrypt), and the overlays whose writes go to it.
 
 use std::{
     ffi::CString,
     fs::{self, File},
     io,
     os::unix::fs::chown,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
-use rustix::{
-    io::Errno,
-    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount},
-};
-use scp_host::{file::ignore_missing, program};
+use rustix::mount::{MountFlags, mount};
+use scp_host::{file::ignore_missing, fscrypt};
 use scp_model::app::order::Work;
-use tokio::process::Command;
+use tokio::task::spawn_blocking;
 
 use crate::{
     layout::{Paths, Spec},
@@ -29,15 +26,22 @@ pub(super) async fn create(spec: &Spec) -> io::Result<()> {
     } else {
         limits.disk_mib
     };
-    File::create(paths.image())?.set_len(mib << 20)?;
-    // No journal: nothing on this file system has to survive a crash.
-    let options =
-        "-q -F -t ext4 -b 4096 -i 8192 -m 0 -O ^has_journal,^resize_inode -E lazy_itable_init=1,nodiscard";
-    program::run(Command::new("mke2fs").args(options.split(' ')).arg(paths.image())).await?;
-    fs::create_dir(paths.disk())?;
-    let options = ["-t", "ext4", "-o", "loop,nosuid,nodev,noatime,nobarrier,noinit_itable"];
-    program::run(Command::new("mount").args(options).arg(paths.image()).arg(paths.disk())).await?;
-    Ok(mount_change(paths.disk(), MountPropagationFlags::PRIVATE)?)
+    mount_temporary(paths.new_image(), paths.disk(), mib).await
+}
+
+pub(crate) async fn mount_temporary(image: PathBuf, at: PathBuf, size_mib: u64) -> io::Result<()> {
+    spawn_blocking(move || fscrypt::mount_temporary(&image, &at, size_mib)).await?
+}
+
+/// Fails if the server had no space for the files of a temporary disk.
+pub(crate) async fn flush(at: PathBuf) -> io::Result<()> {
+    spawn_blocking(move || fscrypt::flush(&at)).await?
+}
+
+/// Detaches a temporary disk with all nested mounts. It does not block on an unresponsive share.
+pub(crate) async fn unmount(at: PathBuf) -> io::Result<()> {
+    // Use a blocking thread, because unmounting writes to the disk's image, and frees many blocks.
+    spawn_blocking(move || fscrypt::unmount(&at)).await?
 }
 
 /// Whether the instance's disk has lost writes, and the server has space for a new one. The image is sparse, so a full server
@@ -82,7 +86,8 @@ pub(super) fn mount_overlay(dirs: [File; 3], at: &Path) -> io::Result<()> {
         .context("cannot mount an overlay file system")
 }
 
-/// Kills the sandbox, and removes its mounts and its disk. After it, nothing is mounted below the instance's directories.
+/// Kills the sandbox, and removes its mounts and its disk. After it, only a build's result is mounted below the instance's
+/// directories.
 pub(crate) async fn release(paths: &Paths) -> io::Result<()> {
     for service in paths.services()? {
         scp_host::process::kill(&service.pid()).await?;
@@ -93,17 +98,7 @@ pub(crate) async fn release(paths: &Paths) -> io::Result<()> {
 
 async fn release_one(paths: &Paths) -> io::Result<()> {
     paths.sandboxes.remove(&paths.sandbox).await?;
-    let paths = paths.clone();
-    // Use a blocking thread, because unmounting writes to the disk image, and deleting the image frees many
-    // blocks.
-    let blocking = tokio::task::spawn_blocking(move || {
-        // A lazy unmount also detaches all nested mounts, and does not block on an unresponsive share.
-        match unmount(paths.disk(), UnmountFlags::DETACH) {
-            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
-            Err(error) => return Err(error).context("cannot unmount an instance's disk"),
-        }
-        ignore_missing(fs::remove_dir(paths.disk()))?;
-        ignore_missing(fs::remove_file(paths.image()))
-    });
-    blocking.await?
+    unmount(paths.disk()).await.context("cannot unmount an instance's disk")?;
+    let [plain_disk, _] = paths.plain_files();
+    ignore_missing(tokio::fs::remove_file(plain_disk).await)
 }

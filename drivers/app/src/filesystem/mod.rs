@@ -1,4 +1,4 @@
-//! An instance's files. They are on a sparse ext4 image, which bounds what the instance can write.
+//! An instance's files. They are on an encrypted, sparse ext4 image, which bounds what the instance can write.
 //!
 //! ```text
 //!  disk/root          the node's packages: empty directories, into which runc binds /usr and parts of /etc
@@ -12,6 +12,7 @@
 mod disk;
 pub(crate) mod kept_root;
 mod node;
+pub(crate) mod plain;
 mod unpacked;
 pub(crate) mod volumes;
 pub(crate) mod written;
@@ -32,8 +33,10 @@ use self::{
     unpacked::{Content, unpacked},
 };
 pub(crate) use self::{
-    disk::{needs_new_disk, release},
-    unpacked::{find_root, has_bundle, image_dir, image_of, to_unpack, unpack_bundle, unpack_root},
+    disk::{flush, mount_temporary, needs_new_disk, release, unmount},
+    unpacked::{
+        find_root, has_bundle, image_dir, image_of, retain_archives, to_unpack, unpack_bundle, unpack_root,
+    },
 };
 use crate::{
     account::Account,

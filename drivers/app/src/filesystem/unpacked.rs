@@ -1,6 +1,10 @@
 //! The node's unpacked copies of packages, images and roots.
+//!
+//! A root is public, and stays on the server's disk. Each other archive has an encrypted [temporary disk](scp_host::fscrypt), and is
+//! unpacked again after a reboot.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
     path::{Path, PathBuf},
@@ -10,6 +14,10 @@ use std::{
 use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
+};
+use scp_host::{
+    file::{ignore_missing, names},
+    fscrypt,
 };
 use scp_model::{
     Digest,
@@ -21,7 +29,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::OWNER_OF_ROOTS;
+use super::{OWNER_OF_ROOTS, disk};
 use crate::{
     job::{Job, Transfer, image::ImageConfig},
     layout::{BUNDLE_FACTOR, Config, Spec, read_json},
@@ -89,11 +97,40 @@ pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) 
 
 /// The directory into which an instance's package or image was unpacked.
 pub(super) fn code_dir_of(spec: &Spec) -> PathBuf {
-    spec.config.data.join("unpacked").join(Content::of_code(&spec.order).name(spec.order.code, spec.first_id))
+    let name = Content::of_code(&spec.order).name(spec.order.code, spec.first_id);
+    if spec.is_encrypted {
+        archives_dir(&spec.config).join(name)
+    } else {
+        spec.config.data.join("unpacked").join(name)
+    }
+}
+
+fn archives_dir(config: &Config) -> PathBuf {
+    config.run.join("archives")
+}
+
+fn marker_of(config: &Config, name: &str) -> PathBuf {
+    config.run.join("unpacked").join(format!("{name}.lock"))
+}
+
+/// Removes the unpacked packages and images that are not among `kept`. This blocks.
+pub(crate) fn retain_archives(config: &Config, kept: &BTreeSet<Digest>) -> io::Result<()> {
+    for name in names(&archives_dir(config))? {
+        if !digest_in(&name).is_some_and(|digest| kept.contains(&digest)) {
+            ignore_missing(fs::remove_file(marker_of(config, &name)))?;
+            fscrypt::unmount(&archives_dir(config).join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// The digest in the name of an unpacked copy.
+pub(super) fn digest_in(name: &str) -> Option<Digest> {
+    name.split('.').next()?.parse().ok()
 }
 
 fn is_unpacked(config: &Config, name: &str) -> bool {
-    fs::metadata(config.run.join("unpacked").join(name)).is_ok_and(|marker| marker.len() > 0)
+    fs::metadata(marker_of(config, name)).is_ok_and(|marker| marker.len() > 0)
 }
 
 pub(crate) fn has_bundle(config: &Config, first_id: u32, digest: Digest) -> bool {
@@ -140,9 +177,9 @@ pub(super) async fn unpacked(
 ) -> io::Result<PathBuf> {
     let name = content.name(digest, first_id);
     let owner = content.owner(first_id);
-    let dir = config.data.join("unpacked").join(&name);
-    let mut marker =
-        File::options().append(true).create(true).open(config.run.join("unpacked").join(&name))?;
+    let is_root = content == Content::Root;
+    let dir = if is_root { config.data.join("unpacked") } else { archives_dir(config) }.join(&name);
+    let mut marker = File::options().append(true).create(true).open(marker_of(config, &name))?;
     while let Err(error) = flock(&marker, FlockOperation::NonBlockingLockExclusive) {
         if error != Errno::WOULDBLOCK {
             return Err(error.into());
@@ -152,9 +189,17 @@ pub(super) async fn unpacked(
     if marker.metadata()?.len() > 0 || dir.join(SYNCED).exists() {
         return Ok(dir);
     }
-    remove_in_background(dir.clone()).await?;
-    fs::create_dir(&dir)?;
     let mib_max = config.limits.unpacked_mib * if content == Content::Bundle { BUNDLE_FACTOR } else { 1 };
+    discard(content, &dir).await?;
+    if is_root {
+        fs::create_dir(&dir)?;
+    } else {
+        // The disk is sparse, and has room for the layers and the files of every image.
+        let size_mib = 2 * mib_max + SERVICES_MAX as u64 * config.limits.unpacked_mib;
+        let image = config.data.join("archives").join(&name);
+        disk::mount_temporary(image, dir.clone(), size_mib).await?;
+    }
+
     let transfer =
         |from: &Path, to: &str| Transfer { from: from.to_owned(), to: dir.join(to), owner, mib_max };
     let unpack = async {
@@ -171,12 +216,25 @@ pub(super) async fn unpacked(
         fs::write(dir.join("config.json"), settings)?;
         remove_in_background(dir.join("layout")).await
     };
-    if let Err(error) = unpack.await {
-        remove_in_background(dir).await?;
+    let unpacked = match unpack.await {
+        Ok(()) if !is_root => disk::flush(dir.clone()).await,
+        outcome => outcome,
+    };
+    if let Err(error) = unpacked {
+        discard(content, &dir).await?;
         return Err(error);
     }
     marker.write_all(b"unpacked")?;
     Ok(dir)
+}
+
+async fn discard(content: Content, dir: &Path) -> io::Result<()> {
+    match content {
+        Content::Root => remove_in_background(dir.to_owned()).await,
+        Content::Package | Content::Image | Content::OwnedImage | Content::Bundle => {
+            disk::unmount(dir.to_owned()).await
+        }
+    }
 }
 
 /// The directory of an image within a bundle.

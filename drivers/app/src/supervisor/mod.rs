@@ -294,13 +294,14 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
         let (from, to) = (instance.paths.root().join(relative(CODE_DIR)?), instance.paths.result());
-        let pack = Job::Pack(Transfer {
-            from,
-            to,
-            owner: spec.owner(),
-            mib_max: spec.build_mib(spec.config.limits.unpacked_mib),
-        });
-        pack.run(&spec.config).await.context("cannot pack the build's result")?;
+        let mib_max = spec.build_mib(spec.config.limits.unpacked_mib);
+        let pack = async {
+            let paths = &instance.paths;
+            filesystem::mount_temporary(paths.new_image(), paths.result_disk(), 2 * mib_max + 64).await?;
+            Job::Pack(Transfer { from, to, owner: spec.owner(), mib_max }).run(&spec.config).await?;
+            filesystem::flush(paths.result_disk()).await
+        };
+        pack.await.context("cannot pack the build's result")?;
     }
     Ok(outcome(&exit, "the build"))
 }

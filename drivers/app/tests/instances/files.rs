@@ -71,7 +71,7 @@ async fn an_archive_stays_in_its_directory_and_has_no_devices_or_setuid() {
         assert!(why.contains(cause), "{why}");
     }
     assert!(is_empty(&outside));
-    assert_eq!(sh(&node.config.data, "ls unpacked | wc -l"), "1");
+    assert_eq!(sh(&node.config.run, "ls archives | wc -l"), "1");
 }
 
 async fn no_link_redirects_a_mount() {

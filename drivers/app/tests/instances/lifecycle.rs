@@ -57,10 +57,10 @@ async fn a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot() {
     let is_interrupted = |run| matches!(run, InstanceRun::Failed { why, .. } if why.contains("interrupted"));
     until("the task to fail", async || is_interrupted(node.state(&task)?).then_some(())).await;
 
-    // Simulate a reboot: no process, mount or file in /run is left, and unsynced files may be damaged.
+    // Simulate a reboot: no process, mount or file in /run is left.
     let reboot = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
         for name in $(ls run/apps/sandboxes/runc); do runc --root run/apps/sandboxes/runc delete --force $name; done
-        umount -l run; mount -t tmpfs -o mode=755 tmpfs run; ip -all netns delete; truncate -s 0 data/unpacked/*/tree/*";
+        umount -l run; mount -t tmpfs -o mode=755 tmpfs run; ip -all netns delete";
     sh(node.dir.path(), reboot);
     assert_eq!(node.state(&web), None);
     assert!(is_interrupted(node.ensure(&task).await));
@@ -251,7 +251,7 @@ async fn retain_deletes_only_what_is_neither_named_nor_used() {
         node.driver.remove(app.order.key).await.unwrap();
     }
     node.driver.retain(&BTreeSet::new(), &[apps[1].order.code].into()).unwrap();
-    assert_eq!(sh(&node.config.data, "find unpacked -type f -printf '%f\\n' | sort"), "named\nused");
+    assert_eq!(sh(&node.config.run, "find archives -type f -printf '%f\\n' | sort"), "named\nused");
     assert!(node.log(&apps[2]).contains("ran"));
     // Simulate an abandoned instance: its supervisor died two minutes ago, before the task started.
     let abandon = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done

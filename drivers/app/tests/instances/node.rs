@@ -244,7 +244,7 @@ impl Drop for Node {
                 .unwrap();
         };
         std::thread::scope(|scope| drop(scope.spawn(remove)));
-        sh(self.dir.path(), "umount run");
+        sh(self.dir.path(), "umount --lazy run");
     }
 }
 

@@ -196,6 +196,9 @@ async fn removal_lets_a_request_finish_and_leaves_only_the_log() {
     assert_eq!(node.state(&app), None);
     assert!(node.log(&app).contains("stopped"));
     assert_eq!(sh(node.dir.path(), "find data/instances run/apps/instances /run/netns -mindepth 1"), "");
+
+    // The unpacked package stays mounted for other instances, as long as a release names it.
+    node.driver.retain(&Default::default(), &Default::default()).unwrap();
     let path = node.config.data.to_str().unwrap();
     assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(node.config.run.to_str().unwrap()));
     until("the loop device to go", async || {

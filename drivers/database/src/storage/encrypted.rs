@@ -15,7 +15,6 @@ use std::{
     fs, io,
     os::unix::fs::{OpenOptionsExt, chown},
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
 
@@ -24,7 +23,7 @@ use scp_host::{
     keys::VolumeKey,
     program::{self, Limit},
 };
-use tokio::{io::AsyncWriteExt, process::Command, time::sleep};
+use tokio::{process::Command, time::sleep};
 
 use super::{Disk, MOUNT_OPTIONS, Mounted, is_mounted, output_of, text, tool, unmount};
 
@@ -32,9 +31,6 @@ use super::{Disk, MOUNT_OPTIONS, Mounted, is_mounted, output_of, text, tool, unm
 /// so inode tables need not be zeroed.
 const MKFS_OPTIONS: &str = "-q -F -t ext4 -T default -b 4096 -m 0 -O encrypt,metadata_csum,meta_bg,^resize_inode \
                             -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-/// The fscrypt policy: version 2, AES-256-XTS, AES-256-CTS, and names padded to 32 bytes. This is a stored
-/// format.
-const POLICY: &str = "-v 2 -c 1 -n 4 -f 3";
 /// Content of the resize marker file if the file system could not grow while mounted.
 const GROWS_UNMOUNTED: &[u8] = b"unmounted";
 /// Space that a conversion leaves free on the server's disk.
@@ -61,20 +57,11 @@ pub(super) async fn make(image: &Path) -> io::Result<()> {
     tool("mke2fs", &words).await.map(drop)
 }
 
-/// Unlocks an fscrypt directory through `xfs_io`, which reads the key from its input. Setting the same policy
-/// again changes nothing.
 async fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
-    let mut add = Command::new("xfs_io");
-    add.args(["-c", "add_enckey"]).arg(dir).env("LC_ALL", "C");
-    let mut add = add.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let mut input = add.stdin.take().expect("its input is a pipe");
-    input.write_all(key.bytes()).await?;
-    drop(input);
-    let added = output_of("xfs_io", &program::wait(add, Limit::PROGRESS).await?)?;
-    let identifier = added.split_whitespace().last().unwrap_or_default();
-    let set = tool("xfs_io", &["-c", &format!("set_encpolicy {POLICY} {identifier}"), text(dir)?]).await;
-    set.map(drop)
-        .map_err(|error| io::Error::other(format!("its disk does not accept the project's key: {error}")))
+    let dir = dir.to_owned();
+    let key = key.clone();
+    let unlocked = tokio::task::spawn_blocking(move || scp_host::fscrypt::unlock(&dir, &key)).await?;
+    unlocked.map_err(|error| io::Error::other(format!("its disk does not accept the project's key: {error}")))
 }
 
 async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Result<()> {
@@ -213,7 +200,7 @@ async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
+    use std::{os::unix::fs::MetadataExt, process::Stdio};
 
     use tokio::io::AsyncReadExt;
 

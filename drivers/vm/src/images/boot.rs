@@ -10,7 +10,7 @@ use scp_model::{
 use super::{
     Images,
     second_opinion::{copy_beginning, installed},
-    store::Kind,
+    store::{Kind, Storage},
 };
 
 /// Number of leading bytes that covers the signatures of all file systems.
@@ -65,7 +65,9 @@ impl Images {
         let found = self.on_disk("looking at an image", move |store| {
             let held = store.record(Kind::Held, image)?;
             let Some(content) = held else { return Ok(None) };
-            Ok(Some((store.base_path(content.digest), content.format, store.temporary()?)))
+            let base = store.base_path(content.digest);
+            let storage = if base.is_symlink() { Storage::Encrypted } else { Storage::Plain };
+            Ok(Some((base, content.format, store.temporary(storage, BEGINNING_BYTES as u64)?)))
         });
         let (path, format, temporary) = found.await.ok()??;
         let beginning = match format {

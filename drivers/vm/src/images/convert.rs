@@ -8,6 +8,7 @@
 //! - `qemu-img` is given the format and never probes. Its sandbox has no network and none of the node's data; it can read
 //!   the source and write the target, and can create no file beside them.
 //! - The target is untrusted: it is read after the sandbox has ended, and is checked like any uploaded qcow2 file.
+//! - Both files are on an encrypted [temporary disk](scp_host::fscrypt).
 //! - Files and sandbox are removed when the upload ends in any way, or when `scpd` next starts.
 
 use std::{
@@ -28,8 +29,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use scp_host::{
     file::{ignore_missing, make_dir},
-    lock,
-    shredder::Shredder,
+    fscrypt, lock,
 };
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
@@ -65,7 +65,6 @@ const TARGET: &str = "target";
 /// The conversions of a node.
 pub(super) struct Converter {
     sandboxes: Sandboxes,
-    shredder: Shredder,
     dir: PathBuf,
     started: AtomicU32,
     percents: Mutex<BTreeMap<ImageId, Weak<AtomicU8>>>,
@@ -73,7 +72,7 @@ pub(super) struct Converter {
 
 impl Converter {
     /// Removes what an earlier process left in both directories.
-    pub(super) async fn open(dir: PathBuf, run: PathBuf, shredder: Shredder) -> io::Result<Self> {
+    pub(super) async fn open(dir: PathBuf, run: PathBuf) -> io::Result<Self> {
         let sandboxes = Sandboxes { run };
         make_dir(&dir)?;
         for entry in fs::read_dir(&dir)? {
@@ -83,7 +82,7 @@ impl Converter {
                 tracing::warn!(%error, "an interrupted conversion was not removed");
             }
         }
-        Ok(Self { sandboxes, shredder, dir, started: AtomicU32::new(0), percents: Mutex::default() })
+        Ok(Self { sandboxes, dir, started: AtomicU32::new(0), percents: Mutex::default() })
     }
 
     /// Progress in percent, or `None` before the source is complete. The first half is `qemu-img`'s work, and
@@ -106,7 +105,11 @@ impl Converter {
             return Err(Refusal::new("image_format_unsupported", why).into());
         }
         let job = self.job(source);
-        job.create_files().map_err(|error| job.failed(&error))?;
+        let create = move || match job.create_files() {
+            Ok(()) => Ok(job),
+            Err(error) => Err(job.failed(&error)),
+        };
+        let job = tokio::task::spawn_blocking(create).await.expect("creating files does not panic")?;
         let source_bytes = job.receive(body).await?;
         let percent = Arc::new(AtomicU8::new(0));
         {
@@ -130,7 +133,7 @@ impl Converter {
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
         let (data, root) = (self.dir.join(&name), Root::of_node());
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
-        Job { sandboxes: self.sandboxes.clone(), shredder: self.shredder.clone(), sandbox, source }
+        Job { sandboxes: self.sandboxes.clone(), sandbox, source }
     }
 }
 
@@ -145,7 +148,16 @@ fn interrupted(what: &str) -> TakeError {
 
 async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()> {
     sandboxes.remove(name).await?;
-    ignore_missing(tokio::fs::remove_dir_all(dir).await)
+    let dir = dir.to_owned();
+    // Release 0.4 left its files in a plain directory, and a crash can leave the disk's image.
+    let unmount = move || match fscrypt::unmount(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => fs::remove_file(&dir),
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+            ignore_missing(fs::remove_dir_all(&dir))
+        }
+        unmounted => unmounted,
+    };
+    tokio::task::spawn_blocking(unmount).await?
 }
 
 /// Streams the converted file, and closes it at the end. That frees its disk space for the image's base file.
@@ -162,7 +174,6 @@ fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Strea
 /// One conversion.
 struct Job {
     sandboxes: Sandboxes,
-    shredder: Shredder,
     sandbox: Sandbox,
     source: Source,
 }
@@ -207,11 +218,11 @@ impl Job {
             chown(path, None, Some(self.sandbox.first_id + USER))?;
             fs::set_permissions(path, Permissions::from_mode(mode))
         };
-        fs::create_dir(dir)?;
+        let free_bytes = fscrypt::free_bytes(dir.parent().expect("a conversion is in a directory"))?;
+        fscrypt::mount_temporary(&dir.with_extension("img"), dir, free_bytes.min(2 * IMAGE_BYTES_MAX) >> 20)?;
         grant(dir, 0o751)?;
         for (name, mode) in [(SOURCE, 0o640), (TARGET, 0o660)] {
             File::create_new(dir.join(name))?;
-            self.shredder.track(&dir.join(name))?;
             grant(&dir.join(name), mode)?;
         }
         Ok(())
@@ -231,6 +242,7 @@ impl Job {
             file.write_all(&bytes).await.map_err(|error| self.failed(&error))?;
         }
         file.flush().await.map_err(|error| self.failed(&error))?;
+        file.get_ref().sync_data().await.map_err(|error| self.failed(&error))?;
         Ok(received)
     }
 
@@ -372,7 +384,10 @@ impl Job {
     /// Ends the sandbox, and returns the converted file, which is already unlinked.
     async fn finish(&self) -> io::Result<tokio::fs::File> {
         let target = tokio::fs::File::open(self.sandbox.data.join(TARGET)).await?;
+        tokio::fs::remove_file(self.sandbox.data.join(SOURCE)).await?;
         remove(&self.sandboxes, &self.sandbox.name, &self.sandbox.data).await?;
+        // A full server fails the writes to a temporary disk only now.
+        target.sync_data().await?;
         Ok(target)
     }
 }

@@ -25,7 +25,7 @@ use scp_model::{
 
 use super::{
     Images, Progress,
-    store::{Kind, Pins, chunk_bytes, digest_of, disk_error, manifest_bytes, manifest_digests},
+    store::{Kind, Pins, Storage, chunk_bytes, digest_of, disk_error, manifest_bytes, manifest_digests},
 };
 use crate::DriverError;
 
@@ -100,6 +100,7 @@ struct ChunkRequest {
     digest: Digest,
     bytes: u64,
     turn: usize,
+    storage: Storage,
 }
 
 impl Images {
@@ -118,14 +119,15 @@ impl Images {
         if held.await? {
             return Ok(vec![Fact::ImageHeld { image }]);
         }
+        let storage = self.prepare_storage(&doing, image).await?;
         let wanted = content.clone();
         self.on_disk(&doing, move |store| store.write_record(Kind::Wanted, image, &wanted)).await?;
         let pins = Arc::new(Pins::new(&self.store));
         let sources = Sources::new(&order.sources);
         let chunks = self.manifest(&doing, &content, &sources).await?;
-        self.chunks(&doing, order, &chunks, &sources, &pins).await?;
+        self.chunks(&doing, order, &chunks, &sources, &pins, storage).await?;
         self.on_disk(&doing, move |store| {
-            let temporary = store.assemble(&content, &chunks)?;
+            let temporary = store.assemble(&content, &chunks, storage, |_| ())?;
             store.write_record(Kind::Held, image, &content)?;
             store.place_base(temporary, content.digest)?;
             store.remove_record(Kind::Wanted, image)
@@ -141,7 +143,12 @@ impl Images {
         content: &ImageContent,
         sources: &Sources,
     ) -> Result<Vec<Digest>, DriverError> {
-        let wanted = ChunkRequest { digest: content.manifest, bytes: manifest_bytes(content), turn: 0 };
+        let wanted = ChunkRequest {
+            digest: content.manifest,
+            bytes: manifest_bytes(content),
+            turn: 0,
+            storage: Storage::Plain,
+        };
         self.fetch(doing, wanted, sources).await?;
         let read = self.on_disk(doing, move |store| {
             let manifest = store.read(wanted.digest, wanted.bytes)?.unwrap_or_default();
@@ -162,6 +169,7 @@ impl Images {
         chunks: &[Digest],
         sources: &Sources,
         pins: &Arc<Pins>,
+        storage: Storage,
     ) -> Result<(), DriverError> {
         let size = order.content.size_bytes;
         let counters = Arc::new(Counters { chunks: chunks.len() as u64, bytes: size, ..Counters::default() });
@@ -170,6 +178,7 @@ impl Images {
             digest: *digest,
             bytes: chunk_bytes(turn, size),
             turn,
+            storage,
         };
         let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
         // After a failure no new transfer starts, and those in progress are finished and kept.
@@ -209,7 +218,9 @@ impl Images {
                 Ok(bytes) => {
                     scp_host::background::spend(wanted.bytes).await;
                     drop(transfer);
-                    return self.on_disk(doing, move |store| store.keep(wanted.digest, &bytes)).await;
+                    return self
+                        .on_disk(doing, move |store| store.keep(wanted.digest, &bytes, wanted.storage))
+                        .await;
                 }
                 Err(why) => {
                     sources.failed(node);

@@ -9,6 +9,7 @@
 //! # Guarantees
 //! - An image that is reported as held was checked byte by byte on this node, and is on disk.
 //! - The files are authoritative; the sled index beside them may be deleted at any time.
+//! - A private image is [encrypted](crate::encrypted) from its first byte. Its manifest, which has only digests, is not.
 //! - Removed data is [overwritten](scp_host::shredder) before its blocks become free.
 //! - A full disk is a clear, retryable error and leaves nothing half-written.
 //!
@@ -18,6 +19,7 @@
 pub mod boot;
 mod convert;
 mod detect;
+mod encryption;
 mod fetch;
 mod foreign;
 #[doc(hidden)]
@@ -62,6 +64,7 @@ pub struct Images {
     /// Limits concurrent chunk transfers to [`fetch::TRANSFERS_MAX`].
     transfers: tokio::sync::Semaphore,
     converter: Option<convert::Converter>,
+    encryption: encryption::Encryption,
     /// Held while a removal has the shredder overwrite files, so that concurrent removals occupy only one thread.
     sweep: Arc<tokio::sync::Mutex<()>>,
 }
@@ -124,13 +127,14 @@ impl Images {
             fetches: Mutex::default(),
             transfers: tokio::sync::Semaphore::new(fetch::TRANSFERS_MAX),
             converter: None,
+            encryption: encryption::Encryption::default(),
             sweep: Arc::default(),
         })
     }
 
     /// Lets [`Images::take`] convert the disks of other hypervisors, in sandboxes whose state is in `run`.
     pub async fn with_conversion(self, run: PathBuf) -> io::Result<Self> {
-        let converter = convert::Converter::open(self.dir().join("converting"), run, self.shredder()).await?;
+        let converter = convert::Converter::open(self.dir().join("converting"), run).await?;
         Ok(Self { converter: Some(converter), ..self })
     }
 
@@ -147,6 +151,12 @@ impl Images {
     /// Returns the shredder, which overwrites removed files. The caller must run its sweep periodically.
     pub fn shredder(&self) -> Shredder {
         self.store.shredder.clone()
+    }
+
+    /// Like [`Self::shredder`], with those of the encrypted disks that are open now.
+    pub fn shredders(&self) -> Vec<Shredder> {
+        let encrypted = self.encrypted_files().map(|files| files.shredders()).unwrap_or_default();
+        [vec![self.shredder()], encrypted].concat()
     }
 
     pub fn dir(&self) -> &Path {
@@ -180,10 +190,15 @@ impl Images {
                 }
                 store.remove_record(kind, image)?;
             }
-            store.collect(&candidates)
+            store.collect(&candidates)?;
+            store.encrypted.get().map_or(Ok(()), |files| files.collect())
         })
         .await?;
-        let sweep = async { self.shredder().sweep_detached(self.sweep.clone().lock_owned().await).await };
+        let sweep = async {
+            for shredder in self.shredders() {
+                let _ = shredder.sweep_detached(self.sweep.clone().lock_owned().await).await;
+            }
+        };
         // Ignore a failure or timeout here: the shredder's periodic sweep tries again, and reports errors.
         let _ = tokio::time::timeout(OVERWRITE_WAIT, sweep).await;
         Ok(vec![Fact::ImageGone { image }])

@@ -20,9 +20,9 @@ use scp_model::{Digest, ImageId};
 
 use super::{
     Images, ScrubReport,
-    store::{Kind, Store, digest_of, is_zero},
+    store::{Kind, Storage, Store, digest_of, is_zero},
 };
-use crate::DriverError;
+use crate::{DriverError, encrypted};
 
 /// Cache size of the index, which holds 32 bytes per chunk.
 const INDEX_CACHE_BYTES: u64 = 4 << 20;
@@ -95,6 +95,7 @@ impl Images {
     /// Checks one base file now, and rebuilds it from its chunks if it is damaged. If that fails, the file is removed, so its
     /// images are fetched again.
     pub async fn verify_base(&self, digest: Digest) -> Result<(), DriverError> {
+        self.until_readable(digest).await?;
         self.on_disk("verifying a stored file", move |store| {
             let base = store.base_path(digest);
             if Store::digest_file(&base, |_| ()).is_ok_and(|found| found == digest) {
@@ -114,7 +115,10 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     let mut chunks = store.chunks_of(&content)?;
     // Drop the last digest, which is the manifest's.
     chunks.pop();
-    let (intact, base) = (store.assemble(&content, &chunks)?, store.base_path(digest));
+    let base = store.base_path(digest);
+    let is_encrypted = base.is_symlink() || chunks.iter().all(|chunk| store.chunk_path(*chunk).is_symlink());
+    let storage = if is_encrypted { Storage::Encrypted } else { Storage::Plain };
+    let intact = store.assemble(&content, &chunks, storage, |_| ())?;
     if fs::metadata(&base).is_ok_and(|file| file.len() == content.size_bytes) {
         return overwrite_differences(&File::open(intact.path())?, &base);
     }
@@ -138,7 +142,7 @@ pub fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
 }
 
 /// Charges the bytes read to the background budget. Holes are not read from the disk, so they are free.
-fn pace(piece: &[u8]) {
+pub(super) fn pace(piece: &[u8]) {
     if !is_zero(piece) {
         scp_host::background::spend_blocking(piece.len() as u64);
     }
@@ -179,6 +183,9 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
     let damaged: BTreeSet<Digest> = report.chunks_damaged.iter().copied().collect();
     for (image, content) in store.records(Kind::Held)? {
         let base = store.base_path(content.digest);
+        if encrypted::is_locked(&base) {
+            continue;
+        }
         let was_sound = Store::digest_file(&base, pace).is_ok_and(|digest| digest == content.digest);
         let base_is_sound = was_sound || rebuild_base(store, content.digest).is_ok();
         if !was_sound {
@@ -191,19 +198,11 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
         let chunks_are_sound = chunks.len() as u64 == content.chunk_count() + 1
             && chunks.iter().all(|digest| !damaged.contains(digest));
         if !base_is_sound || !chunks_are_sound {
-            demote(store, image)?;
+            store.demote(image)?;
         }
         if !was_sound || !chunks_are_sound {
             report.images_damaged.push(image);
         }
-    }
-    Ok(())
-}
-
-fn demote(store: &Store, image: ImageId) -> io::Result<()> {
-    if let Some(content) = store.record(Kind::Held, image)? {
-        store.write_record(Kind::Wanted, image, &content)?;
-        store.remove_record(Kind::Held, image)?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@
 //! <dir>/tmp/              half-written files; emptied when the store is opened
 //! <dir>/converting/       uploads that are being converted
 //! <dir>/shredder/         removed files, until they are unused and overwritten
+//! <dir>/encrypted/        the [disks](crate::encrypted) to which the chunks and base files of private images are symlinks
 //! <dir>/index/            sled: the scrub's progress. May be deleted at any time
 //! ```
 //!
@@ -26,7 +27,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -42,7 +43,11 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use crate::{DriverError, disk::share_with_qemu};
+use crate::{
+    DriverError,
+    disk::share_with_qemu,
+    encrypted::{self, EncryptedFiles, NewFile},
+};
 
 /// Format version of the records under `held/` and `wanted/`.
 const RECORD_VERSION: u16 = 1;
@@ -63,11 +68,19 @@ pub enum Kind {
     Wanted,
 }
 
+/// How a chunk or a base file is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Storage {
+    Plain,
+    Encrypted,
+}
+
 /// The files of one store.
 pub struct Store {
     dir: PathBuf,
     /// Overwrites discarded image data. Every file with such data is removed or replaced through it.
     pub shredder: Shredder,
+    pub encrypted: OnceLock<Arc<EncryptedFiles>>,
     pins: Mutex<BTreeMap<Digest, usize>>,
     temporary: AtomicU64,
 }
@@ -106,6 +119,8 @@ pub struct Temporary {
     path: PathBuf,
     file: File,
     shredder: Shredder,
+    /// Set if the file is on an encrypted disk, until it is placed.
+    encrypted: Option<NewFile>,
     placed: bool,
     unsynced_bytes: usize,
 }
@@ -121,6 +136,9 @@ impl Temporary {
 
     /// Appends bytes. Blocks that contain only zeros take no space.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some(encrypted) = &self.encrypted {
+            encrypted.require_space((self.unsynced_bytes + bytes.len()) as u64)?;
+        }
         for block in bytes.chunks(HOLE_BYTES) {
             if is_zero(block) {
                 self.file.seek_relative(block.len() as i64)?;
@@ -145,6 +163,11 @@ impl Temporary {
     }
 
     fn place_as_it_is(mut self, to: &Path) -> io::Result<()> {
+        if let Some(encrypted) = self.encrypted.take() {
+            self.placed = true;
+            self.shredder.track(to)?;
+            return encrypted.place(to);
+        }
         self.file.sync_all()?;
         self.shredder.rename(&self.path, to)?;
         self.placed = true;
@@ -154,7 +177,7 @@ impl Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        if !self.placed {
+        if !self.placed && self.encrypted.is_none() {
             let _ = self.shredder.remove(&self.path);
         }
     }
@@ -226,11 +249,20 @@ impl Store {
         ignore_missing(fs::remove_dir_all(dir.join("tmp")))?;
         fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?;
         for base in fs::read_dir(dir.join("base"))? {
-            share_with_qemu(&base?.path())?;
+            let base = base?.path();
+            if !base.is_symlink() {
+                share_with_qemu(&base)?;
+            }
         }
         sync_parent(&dir.join("chunks"))?;
         sync_parent(&dir)?;
-        Ok(Self { dir, shredder, pins: Mutex::default(), temporary: AtomicU64::new(0) })
+        Ok(Self {
+            dir,
+            shredder,
+            encrypted: OnceLock::new(),
+            pins: Mutex::default(),
+            temporary: AtomicU64::new(0),
+        })
     }
 
     pub fn dir(&self) -> &Path {
@@ -254,11 +286,26 @@ impl Store {
         self.bases().join(format!("{digest}.img"))
     }
 
-    pub fn temporary(&self) -> io::Result<Temporary> {
+    /// Creates a temporary file for at most `bytes`.
+    pub fn temporary(&self, storage: Storage, bytes: u64) -> io::Result<Temporary> {
+        let encrypted = match storage {
+            Storage::Encrypted => self.encrypted.get().map(|files| files.create(bytes)).transpose()?,
+            Storage::Plain => None,
+        };
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
-        let path = self.dir.join("tmp").join(number.to_string());
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(Temporary { path, file, shredder: self.shredder.clone(), placed: false, unsynced_bytes: 0 })
+        let plain_path = || self.dir.join("tmp").join(number.to_string());
+        let path = encrypted.as_ref().map_or_else(plain_path, |file| file.path().to_owned());
+
+        let file =
+            File::options().read(true).write(true).create_new(encrypted.is_none()).mode(0o600).open(&path)?;
+        Ok(Temporary {
+            path,
+            file,
+            shredder: self.shredder.clone(),
+            encrypted,
+            placed: false,
+            unsynced_bytes: 0,
+        })
     }
 
     /// Moves a complete base file to its final path.
@@ -272,21 +319,30 @@ impl Store {
         fs::metadata(self.chunk_path(digest)).is_ok_and(|metadata| metadata.len() == bytes)
     }
 
-    /// Stores content whose digest the caller has computed.
-    pub fn keep(&self, digest: Digest, bytes: &[u8]) -> io::Result<()> {
-        if self.has(digest, bytes.len() as u64) {
+    /// Stores content whose digest the caller has computed. An encrypted chunk replaces a plain one, but not the reverse.
+    pub fn keep(&self, digest: Digest, bytes: &[u8], storage: Storage) -> io::Result<()> {
+        let path = self.chunk_path(digest);
+        if self.has(digest, bytes.len() as u64) && (storage == Storage::Plain || encrypted::is_settled(&path))
+        {
             return Ok(());
         }
-        self.shredder.make_room(CHUNK_BYTES);
-        let path = self.chunk_path(digest);
+        self.make_room();
         let shard = path.parent().expect("a chunk's path has its shard as parent");
         if !shard.exists() {
             fs::create_dir_all(shard)?;
             sync_parent(shard)?;
         }
-        let mut temporary = self.temporary()?;
+        let mut temporary = self.temporary(storage, bytes.len() as u64)?;
         temporary.append(bytes)?;
         temporary.place(&path)
+    }
+
+    /// Frees the space of removed files if the server's disk is nearly full.
+    fn make_room(&self) {
+        self.shredder.make_room(CHUNK_BYTES);
+        if let Some(files) = self.encrypted.get() {
+            files.make_room();
+        }
     }
 
     /// Reads content of at most `bytes_max` bytes, or returns `None` if it is not stored.
@@ -318,11 +374,18 @@ impl Store {
         }
     }
 
-    /// Assembles an image from its chunks in a temporary file, and verifies each chunk and the whole.
-    pub fn assemble(&self, content: &ImageContent, chunks: &[Digest]) -> io::Result<Temporary> {
+    /// Assembles an image from its chunks in a temporary file, and verifies each chunk and the whole. The chunks of an
+    /// encrypted image are encrypted afterwards. `pace` gets the size of each that has data.
+    pub fn assemble(
+        &self,
+        content: &ImageContent,
+        chunks: &[Digest],
+        storage: Storage,
+        pace: fn(u64),
+    ) -> io::Result<Temporary> {
         let damaged = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         let mut whole = Sha256::new();
-        let mut temporary = self.temporary()?;
+        let mut temporary = self.temporary(storage, content.size_bytes)?;
         for (index, digest) in chunks.iter().enumerate() {
             let bytes =
                 self.read(*digest, CHUNK_BYTES)?.ok_or_else(|| damaged(format!("{digest} is missing")))?;
@@ -332,8 +395,12 @@ impl Store {
                 return Err(damaged(format!("chunk {digest} was damaged on disk and has been removed")));
             }
             whole.update(&bytes);
-            self.shredder.make_room(CHUNK_BYTES);
+            self.keep(*digest, &bytes, storage)?;
+            self.make_room();
             temporary.append(&bytes)?;
+            if !is_zero(&bytes) {
+                pace(bytes.len() as u64);
+            }
         }
         let digest = Digest(whole.finalize().into());
         if digest != content.digest {
@@ -351,7 +418,7 @@ impl Store {
 
     pub fn write_record(&self, kind: Kind, image: ImageId, content: &ImageContent) -> io::Result<()> {
         let bytes = scp_codec::encode(RECORD_VERSION, content).map_err(io::Error::other)?;
-        let mut temporary = self.temporary()?;
+        let mut temporary = self.temporary(Storage::Plain, bytes.len() as u64)?;
         temporary.file().write_all(&bytes)?;
         temporary.place(&self.records_dir(kind).join(image.to_string()))
     }
@@ -360,6 +427,15 @@ impl Store {
         let path = self.records_dir(kind).join(image.to_string());
         ignore_missing(fs::remove_file(&path))?;
         sync_parent(&path)
+    }
+
+    /// Marks a held image as wanted, so that the agent fetches what is missing of it.
+    pub fn demote(&self, image: ImageId) -> io::Result<()> {
+        if let Some(content) = self.record(Kind::Held, image)? {
+            self.write_record(Kind::Wanted, image, &content)?;
+            self.remove_record(Kind::Held, image)?;
+        }
+        Ok(())
     }
 
     pub fn record(&self, kind: Kind, image: ImageId) -> io::Result<Option<ImageContent>> {
@@ -383,10 +459,11 @@ impl Store {
         Ok(records)
     }
 
-    /// Whether an image's base file exists.
+    /// Whether an image's base file exists. One that is locked counts as present.
     pub fn has_base(&self, content: &ImageContent) -> bool {
-        fs::metadata(self.base_path(content.digest))
-            .is_ok_and(|metadata| metadata.len() == content.size_bytes)
+        let base = self.base_path(content.digest);
+        // Ask in this order, because the file can be unlocked in between.
+        encrypted::is_locked(&base) || fs::metadata(&base).is_ok_and(|file| file.len() == content.size_bytes)
     }
 
     /// Returns the digests of an image's chunks, if its manifest is stored here. The last digest is that of the manifest itself.

@@ -24,7 +24,7 @@ use super::{
     foreign, qcow2,
     refusal::Refusal,
     second_opinion::second_opinion,
-    store::{Kind, Pins, Store, digest_of, disk_error},
+    store::{Kind, Pins, Storage, Store, digest_of, disk_error},
 };
 
 const DOING: &str = "taking an image in";
@@ -48,6 +48,7 @@ enum TakenAs {
 struct Intake {
     store: Arc<Store>,
     taken_as: TakenAs,
+    storage: Storage,
     whole: Sha256,
     /// The first bytes of the file, for its format and header.
     head: Vec<u8>,
@@ -56,8 +57,8 @@ struct Intake {
 }
 
 impl Intake {
-    fn new(store: Arc<Store>, taken_as: TakenAs) -> Self {
-        Self { store, taken_as, whole: Sha256::new(), head: vec![], chunks: vec![], size_bytes: 0 }
+    fn new(store: Arc<Store>, taken_as: TakenAs, storage: Storage) -> Self {
+        Self { store, taken_as, storage, whole: Sha256::new(), head: vec![], chunks: vec![], size_bytes: 0 }
     }
 
     /// Hashes and stores one chunk.
@@ -71,7 +72,7 @@ impl Intake {
         self.size_bytes += chunk.len() as u64;
         let digest = digest_of(chunk);
         pins.add(digest);
-        self.store.keep(digest, chunk).map_err(|error| self.failed(&error))?;
+        self.store.keep(digest, chunk, self.storage).map_err(|error| self.failed(&error))?;
         self.chunks.push(digest);
         Ok(())
     }
@@ -113,7 +114,7 @@ impl Intake {
             manifest: digest_of(&manifest),
         };
         pins.add(content.manifest);
-        self.store.keep(content.manifest, &manifest).map_err(|error| self.failed(&error))?;
+        self.store.keep(content.manifest, &manifest, Storage::Plain).map_err(|error| self.failed(&error))?;
         Ok(content)
     }
 }
@@ -260,16 +261,18 @@ impl Images {
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send,
     {
+        let storage = self.prepare_storage(DOING, image).await.map_err(TakeError::Failed)?;
         let mut leftovers = Leftovers::new(&self.store);
-        let (content, chunks) = self.receive(taken_as, body, &mut leftovers).await?;
-        self.place_taken(image, content.clone(), chunks).await?;
+        let intake = Intake::new(self.store.clone(), taken_as, storage);
+        let (content, chunks) = self.receive(intake, body, &mut leftovers).await?;
+        self.place_taken(image, content.clone(), chunks, storage).await?;
         leftovers.chunks.clear();
         Ok(content)
     }
 
     async fn receive<S>(
         &self,
-        taken_as: TakenAs,
+        mut intake: Intake,
         body: S,
         leftovers: &mut Leftovers,
     ) -> Result<(ImageContent, Vec<Digest>), TakeError>
@@ -277,7 +280,6 @@ impl Images {
         S: Stream<Item = std::io::Result<Bytes>> + Send,
     {
         let mut body = std::pin::pin!(body);
-        let mut intake = Intake::new(self.store.clone(), taken_as);
         // Use one buffer for all chunks: the allocator retains freed memory for some seconds.
         let mut buffer = Vec::with_capacity(CHUNK_BYTES as usize);
         let mut received = 0u64;
@@ -314,6 +316,7 @@ impl Images {
         image: ImageId,
         content: ImageContent,
         chunks: Vec<Digest>,
+        storage: Storage,
     ) -> Result<(), TakeError> {
         let held = self.on_disk(DOING, move |store| store.record(Kind::Held, image));
         if held.await.map_err(TakeError::Failed)?.is_some_and(|held| held != content) {
@@ -321,7 +324,7 @@ impl Images {
             return Err(Refusal::new("image_id_taken", why).into());
         }
         let whole = content.clone();
-        let assembled = self.on_disk(DOING, move |store| store.assemble(&whole, &chunks));
+        let assembled = self.on_disk(DOING, move |store| store.assemble(&whole, &chunks, storage, |_| ()));
         let temporary = assembled.await.map_err(TakeError::Failed)?;
         match content.format {
             ImageFormat::Raw | ImageFormat::Iso => {}

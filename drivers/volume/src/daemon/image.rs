@@ -2,17 +2,20 @@
 //! checksums](crate::native::image_checksums). A head reads a damaged block from another replica meanwhile.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     fs, io,
+    ops::Range,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     rc::Rc,
     time::Duration,
 };
 
+use futures::future::LocalBoxFuture;
 use scp_host::file::ignore_missing;
 use scp_store::{
-    BLOCK_BYTES, Extent, Source, Store, VerifiedImage,
-    disk::{Disk, Engine, FileDisk},
+    BLOCK_BYTES, Buffer, Extent, Source, Store, VerifiedImage,
+    disk::{Disk, Engine, FileDisk, Operation},
     is_damage,
 };
 
@@ -23,8 +26,32 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// How often a check looks for checksums that are still being written.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The image's file, which is exchanged for its encrypted copy while the replica runs.
+#[derive(Clone)]
+struct ImageFile(Rc<RefCell<Rc<FileDisk>>>);
+
+impl Disk for ImageFile {
+    fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>> {
+        let file = self.0.borrow().clone();
+        Box::pin(async move { file.run(operation).await })
+    }
+
+    fn length(&self) -> u64 {
+        self.0.borrow().length()
+    }
+
+    fn is_hole(&self, bytes: Range<u64>) -> LocalBoxFuture<'_, bool> {
+        let file = self.0.borrow().clone();
+        Box::pin(async move { file.is_hole(bytes).await })
+    }
+}
+
 pub(super) struct Image {
     pub(super) disk: Rc<VerifiedImage>,
+    path: PathBuf,
+    file: ImageFile,
+    /// The device of the open file.
+    device: Cell<u64>,
     checksums: PathBuf,
     engine: Engine,
     /// The image does not match its digest, and has no checksums that could locate the damage.
@@ -34,8 +61,14 @@ pub(super) struct Image {
 
 impl Image {
     pub(super) fn open(path: &Path, engine: &Engine) -> io::Result<Self> {
+        let opened = fs::File::open(path)?;
+        let device = Cell::new(opened.metadata()?.dev());
+        let file = ImageFile(Rc::new(RefCell::new(Rc::new(FileDisk::new(opened, engine)?))));
         let image = Self {
-            disk: Rc::new(VerifiedImage::new(Box::new(FileDisk::new(fs::File::open(path)?, engine)?))),
+            disk: Rc::new(VerifiedImage::new(Box::new(file.clone()))),
+            path: path.to_owned(),
+            file,
+            device,
             checksums: path.with_file_name(CHECKSUMS),
             engine: engine.clone(),
             is_rejected: Cell::new(false),
@@ -43,6 +76,20 @@ impl Image {
         };
         image.open_checksums();
         Ok(image)
+    }
+
+    /// Closes a plain image that has been encrypted, so that it can be overwritten.
+    fn follow_encryption(&self) -> io::Result<()> {
+        if !self.path.is_symlink() || fs::metadata(&self.path)?.dev() == self.device.get() {
+            return Ok(());
+        }
+        let opened = fs::File::open(&self.path)?;
+        let found = opened.metadata()?;
+        if found.len() == self.file.length() {
+            self.file.0.replace(Rc::new(FileDisk::new(opened, &self.engine)?));
+            self.device.set(found.dev());
+        }
+        Ok(())
     }
 
     fn open_checksums(&self) {
@@ -75,6 +122,8 @@ impl Image {
 
     /// Opens new checksums, and forgets the damaged blocks that have been repaired or overwritten.
     pub(super) async fn refresh(&self, store: &Store) {
+        // The open file has the same contents, and serves until the next attempt.
+        let _ = self.follow_encryption();
         if self.need().is_some() {
             self.open_checksums();
         }

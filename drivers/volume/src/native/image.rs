@@ -1,21 +1,29 @@
-//! The raw image under a clone. A qcow2 image is unpacked once for each node, and shared by hard links.
+//! The raw image under a clone. A qcow2 image is unpacked once for each node, and shared by hard links. The copy of an
+//! [encrypted](scp_drivers::encrypted) image is encrypted too.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Mutex,
 };
 
-use scp_drivers::disk::{close_to_others, make_dir, qcow2_size, sync_dir};
+use scp_drivers::{
+    disk::{close_to_others, link_base, make_dir, qcow2_size, sync_dir},
+    encrypted::EncryptedFile,
+};
 use scp_host::{
-    file::{found, ignore_missing},
+    file::{found, ignore_missing, parsed_names},
     lock,
     program::{Limit, blocking},
 };
-use scp_model::{Digest, image::ImageFormat, op::EnsureReplica};
+use scp_model::{Digest, Epoch, image::ImageFormat, op::EnsureReplica};
 
-use crate::{copy::BASE, paths::Paths};
+use crate::{
+    copy::BASE,
+    paths::{Paths, volumes_in},
+};
 
 pub(crate) const UNPACKED: &str = "base.raw";
 
@@ -45,11 +53,11 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     // Include the inode in the name, because an image that was fetched again after damage has a new inode.
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
     ignore_missing(fs::remove_file(&own))?;
-    if !is_complete(&shared) || fs::hard_link(&shared, &own).is_err() {
+    if !is_complete(&shared) || link_base(&shared, &own).is_err() {
         unpack(paths, &base, &own)?;
         make_dir(&shared_dir(paths))?;
         ignore_missing(fs::remove_file(&shared))?;
-        fs::hard_link(&own, &shared)?;
+        link_base(&own, &shared)?;
     }
     sync_dir(&dir)?;
     Ok(Some(own))
@@ -101,19 +109,22 @@ pub fn scrub_unpacked(paths: &Paths, bases: &Path) -> io::Result<()> {
     outcome
 }
 
+/// Unpacks a qcow2 image, and replaces what is at `raw`.
 fn unpack(paths: &Paths, image: &Path, raw: &Path) -> io::Result<()> {
+    if let Some(encrypted) = EncryptedFile::at(image) {
+        let unfinished = encrypted.create_derived(qcow2_size(image)?)?;
+        unfinished.require_space(fs::metadata(image)?.blocks() * 512)?;
+        convert(image, unfinished.path())?;
+        return unfinished.place(raw);
+    }
+
     let unfinished = raw.with_extension("raw.new");
     // Remove the file first, because a qemu-img started by an earlier `scpd` may still be writing to it.
     ignore_missing(fs::remove_file(&unfinished))?;
     fs::File::create(&unfinished)?;
     close_to_others(&unfinished)?;
     paths.shredder().track(&unfinished)?;
-    // Use direct I/O, because gigabytes of dirty pages would stall every other sync on the disk, including
-    // the Raft log's.
-    let is_direct = rustix::fs::fcntl_setfl(fs::File::open(&unfinished)?, rustix::fs::OFlags::DIRECT).is_ok();
-    let mut convert = scp_host::priority::background("qemu-img");
-    convert.args(["convert", "-f", "qcow2", "-O", "raw", "-t", if is_direct { "none" } else { "unsafe" }]);
-    if let Err(error) = blocking::run(convert.args([image, &unfinished])) {
+    if let Err(error) = convert(image, &unfinished) {
         fs::remove_file(&unfinished)?;
         return Err(error);
     }
@@ -121,13 +132,54 @@ fn unpack(paths: &Paths, image: &Path, raw: &Path) -> io::Result<()> {
     fs::rename(unfinished, raw)
 }
 
+fn convert(image: &Path, raw: &Path) -> io::Result<()> {
+    // Use direct I/O, because gigabytes of dirty pages would stall every other sync on the disk, including
+    // the Raft log's.
+    let is_direct = rustix::fs::fcntl_setfl(fs::File::open(raw)?, rustix::fs::OFlags::DIRECT).is_ok();
+    let mut convert = scp_host::priority::background("qemu-img");
+    convert.args(["convert", "-f", "qcow2", "-O", "raw", "-t", if is_direct { "none" } else { "unsafe" }]);
+    blocking::run(convert.args([image, raw])).map(drop)
+}
+
+/// Replaces the plain unpacked copies of encrypted images while their replicas run, and removes the copies that nothing uses.
+/// This blocks while it unpacks.
+pub fn encrypt_unpacked(paths: &Paths) -> io::Result<()> {
+    // By the inode of a plain copy, a path of the copy that has replaced it.
+    let mut replaced: BTreeMap<u64, PathBuf> = BTreeMap::new();
+    for volume in volumes_in(&paths.data)? {
+        for epoch in parsed_names(&paths.volume(volume))? {
+            let dir = paths.copy(volume, Epoch(epoch));
+            let base = dir.join(BASE);
+            let own = dir.join(UNPACKED);
+            let Some(plain) = found(fs::symlink_metadata(&own))?.filter(fs::Metadata::is_file) else {
+                continue;
+            };
+            if EncryptedFile::at(&base).is_none() {
+                continue;
+            }
+
+            paths.shredder().track(&own)?;
+            match replaced.get(&plain.ino()) {
+                Some(encrypted) => link_base(encrypted, &own)?,
+                None => unpack(paths, &base, &own)?,
+            }
+            replaced.insert(plain.ino(), own);
+        }
+    }
+    // An image that is being unpacked looks unused.
+    UNPACKING.try_lock().map_or(Ok(()), |_turn| remove_unused(paths))
+}
+
 /// Removes the unpacked images that no replica links to.
 pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
         // Register the file with the shredder, which release 0.3 did not do. An unused file then has two hard
         // links: this directory's and the shredder's.
-        paths.shredder().track(&entry.path())?;
-        if entry.metadata().is_ok_and(|file| file.nlink() <= 2) {
+        match EncryptedFile::at(&entry.path()) {
+            Some(encrypted) => encrypted.track()?,
+            None => paths.shredder().track(&entry.path())?,
+        }
+        if fs::metadata(entry.path()).is_ok_and(|file| file.nlink() <= 2) {
             ignore_missing(fs::remove_file(entry.path()))?;
         }
     }

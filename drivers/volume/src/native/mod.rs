@@ -26,7 +26,7 @@ use scp_store::{
     disk::{Disk, Engine, FileDisk},
 };
 
-pub use self::image::scrub_unpacked;
+pub use self::image::{encrypt_unpacked, scrub_unpacked};
 pub(crate) use self::{
     image::{UNPACKED, open_raw, remove_unused},
     status::Status,

@@ -185,9 +185,11 @@ impl Driver for VolumesAndShares {
         }
         if let Op::EnsureReplica(order) = op
             && let Some((_, digest)) = order.base
-            && !self.0.volumes.paths().copy(order.volume, order.epoch).exists()
         {
-            self.0.images.verify_before_use(digest).await?;
+            self.0.images.until_readable(digest).await?;
+            if !self.0.volumes.paths().copy(order.volume, order.epoch).exists() {
+                self.0.images.verify_before_use(digest).await?;
+            }
         }
         self.0.volumes.carry_out(op).await
     }

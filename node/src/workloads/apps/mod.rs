@@ -231,6 +231,15 @@ impl Applications {
         }
     }
 
+    pub(crate) fn shredder(&self) -> scp_host::shredder::Shredder {
+        self.instances.shredder()
+    }
+
+    /// Removes the unpacked archives that no instance uses. This blocks.
+    pub(crate) fn remove_unpacked(&self) -> io::Result<()> {
+        self.instances.retain(&Default::default(), &Default::default())
+    }
+
     fn archive_file(&self, digest: scp_model::Digest) -> PathBuf {
         self.images.bases().join(format!("{digest}.img"))
     }

@@ -258,15 +258,6 @@ pub fn state(state: v1::EncryptionState) -> String {
     .into()
 }
 
-/// Formats the encryption state for `volume show`. Only data written to the volume is encrypted, not its base
-/// image.
-pub fn state_over(own: v1::EncryptionState, image: Option<&v1::Reference>) -> String {
-    match image.filter(|_| own == v1::EncryptionState::Encrypted) {
-        Some(image) => format!("only new writes; the data from image {} is not", image.name),
-        None => state(own),
-    }
-}
-
 fn counts(counts: v1::EncryptionCounts, command: &str) -> String {
     let v1::EncryptionCounts { encrypted, converting, unencrypted } = counts;
     let remedy = if unencrypted > 0 { format!(": {command}") } else { String::new() };
@@ -301,10 +292,7 @@ fn show(it: &v1::Encryption) -> String {
         ("dealings", it.generation.to_string()),
         ("volumes and shares", counts(it.volumes, "scpctl volume encrypt NAME")),
         ("databases", counts(it.databases, "scpctl db encrypt NAME")),
-        (
-            "never encrypted",
-            "images, copied snapshots, ephemeral disks, packages, logs of applications, the audit log".into(),
-        ),
+        ("never encrypted", "public images, ephemeral disks, logs of applications, the audit log".into()),
     ];
     if it.volumes_on_private_images > 0 {
         let count = it.volumes_on_private_images;
@@ -327,18 +315,4 @@ fn show(it: &v1::Encryption) -> String {
         [server.node.name.clone(), server.share_fault.as_deref().unwrap_or(given).into(), state.into()]
     });
     format!("{protection}\n\n{}\n{}", fields(rows), table(["NODE", "SHARE", "STATE"], servers))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_volume_over_an_image_is_not_called_encrypted() {
-        let image = v1::Reference { id: "1".into(), name: "restored".into() };
-        assert_eq!(state_over(v1::EncryptionState::Encrypted, None), "yes");
-        assert_eq!(state_over(v1::EncryptionState::Unencrypted, Some(&image)), "no");
-        let shown = state_over(v1::EncryptionState::Encrypted, Some(&image));
-        assert_eq!(shown, "only new writes; the data from image restored is not");
-    }
 }

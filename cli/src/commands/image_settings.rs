@@ -30,7 +30,7 @@ pub struct Set {
     /// End that; the project's VMs and volumes are not affected
     #[arg(long, value_name = "PROJECT")]
     unshare_with: Vec<String>,
-    /// Copy a snapshot out of its volume's replicas; the copy is not encrypted at rest
+    /// Copy a snapshot out of its volume's replicas
     #[arg(long)]
     standalone: bool,
 }

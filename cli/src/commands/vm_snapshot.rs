@@ -72,11 +72,6 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
              For that, install qemu-guest-agent in the guest.",
         );
     }
-    if let Some(disk) = made.disks.first()
-        && !client.get_image(&disk.image.id, None).await.is_ok_and(|it| it.in_replicas)
-    {
-        app.out.talk("The images of a snapshot are not encrypted at rest, even if the disks are.");
-    }
     let (vm, name) = (&made.vm.name, &made.name);
     app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
     app.out.data(&made, show)

@@ -22,8 +22,8 @@ pub struct Encryption {
     pub servers: Vec<EncryptionServer>,
     /// Volume counts, including shares and the trash.
     pub volumes: EncryptionCounts,
-    /// Encrypted volumes that were created from a private image, such as a snapshot or a restored backup. The
-    /// image is not encrypted.
+    /// Encrypted volumes that were created from a private image, such as a snapshot or a restored backup. Such
+    /// images are encrypted once all servers have release 0.5, and this is then 0.
     #[serde(default)]
     pub volumes_on_private_images: u64,
     pub databases: EncryptionCounts,

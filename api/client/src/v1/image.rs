@@ -162,7 +162,7 @@ pub struct ImageChange {
     /// Ids of projects, or names of projects that the caller sees.
     pub share_with: Vec<String>,
     pub unshare_with: Vec<String>,
-    /// Starts to copy a snapshot out of its volume's replicas. The copy is not encrypted at rest.
+    /// Starts to copy a snapshot out of its volume's replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standalone: bool,
 }

@@ -6,7 +6,7 @@
 //! ```
 //! A clone first waits for a snapshot of its source, which is an operation of its own, and then imports that snapshot's images.
 //!
-//! Images are not encrypted, and a VM keeps the image that it was created from, so an imported VM names none. The ids of the
+//! A VM keeps the image that it was created from, so an imported VM names none. The ids of the
 //! operation, the VM and its volumes follow from the Idempotency-Key.
 
 use data_encoding::BASE64;
@@ -342,25 +342,25 @@ async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(
     Ok(())
 }
 
-/// Makes the VM's encrypted volumes independent of the unencrypted images that were uploaded for the import, and deletes those
+/// Makes the VM's encrypted volumes independent of the images that were uploaded for the import, and deletes those
 /// images. The VM works without this step, so a rejection is only a warning. The step is retried if the city is unavailable.
 async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
         let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
-        // Skip a snapshot, such as a clone's, which has no unencrypted file to remove.
+        // Skip a snapshot, such as a clone's, which has no file to remove.
         if image.is_in_replicas() {
             continue;
         }
         let name = &resource.name;
         notes.push(match release(call, resource.id, image).await {
             Ok(()) => format!(
-                "Volume {name} copies its data from an unencrypted image, which is then removed. To wait for that: \
+                "Volume {name} copies its data from an image, which is then removed. To wait for that: \
                  scpctl volume encrypt {name} --wait"
             ),
             Err(problem) if problem.status == 503 => return Err(problem),
             Err(problem) => format!(
-                "warning: image {0} remains, and is not encrypted at rest ({1}). To remove it: \
+                "warning: image {0} remains ({1}). To remove it: \
                  scpctl volume encrypt {name} && scpctl image delete {0}",
                 image.name, problem.detail
             ),

@@ -69,8 +69,11 @@ fn counts<T: Of>(state: &State, of: fn(&State, ResourceId, &T) -> EncryptionStat
     counts
 }
 
-/// Counts the encrypted volumes that still read unmodified blocks from a private image.
+/// Counts the encrypted volumes that still read unmodified blocks from a private image that is not encrypted.
 fn on_private_images(state: &State) -> usize {
+    if state.level >= scp_model::Level::FIFTH {
+        return 0;
+    }
     let volumes = state
         .resources_and_trash_of(Kind::Volume)
         .filter(|it| Volume::of(&it.spec).is_some_and(|volume| volume.is_encrypted));

@@ -157,7 +157,10 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
     );
     steps.push(step(
         "files",
-        "images, copied snapshots, ephemeral disks, packages, commands, logs of applications and consoles, and the audit log",
+        match state.level >= scp_model::Level::FIFTH && state.keys.is_enabled() {
+            true => "public images, ephemeral disks, commands, logs of applications and consoles, and the audit log",
+            false => "images, copied snapshots, ephemeral disks, packages, commands, logs of applications and consoles, and the audit log",
+        },
         report,
     ));
     if state.keys.dealing.as_ref().is_some_and(|dealing| dealing.threshold == 1) {

@@ -398,7 +398,7 @@ async fn restore_one(
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
     if backup.boots {
         if !made.in_replicas {
-            app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
+            app.out.talk(format!("The restored data is in image {name}."));
         }
         app.out.talk(format!(
             "A VM from it: scpctl vm create NAME --image {name}\n\

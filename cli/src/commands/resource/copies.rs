@@ -74,12 +74,6 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
         }
         taken => taken?,
     };
-    let source = client.get_resource::<v1::Volume>(volume, app.within(volume).as_deref()).await;
-    if !image.in_replicas
-        && source.is_ok_and(|source| source.spec.encryption != v1::EncryptionState::Unencrypted)
-    {
-        app.out.talk(format!("Volume {volume} is encrypted at rest, but image {} is not.", image.name));
-    }
     match app.global.wait {
         true => wait::replicated(app, client, &image.id).await,
         false => Ok(image),

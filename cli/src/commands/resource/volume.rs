@@ -201,13 +201,12 @@ impl Shown for Volume {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [size, copies, vm] = self.columns();
-        let image = self.image.as_ref().filter(|_| !self.flattened);
         let mut rows = vec![
             ("size", size),
             ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
-            ("encrypted", crate::commands::encryption::state_over(self.encryption, image)),
+            ("encrypted", crate::commands::encryption::state(self.encryption)),
         ];
         rows.extend(self.snapshots_mib.map(|it| ("snapshots", format!("{} in each replica", mib(it)))));
         rows.extend(self.former_contents.as_ref().map(|image| ("former contents", image.name.clone())));
@@ -301,11 +300,11 @@ pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) ->
     if made.spec.encryption == EncryptionState::Converting {
         client.delete_image(image, None).await?;
         app.out.talk(format!(
-            "Volume {name} can be used while it copies the data from an unencrypted image, which is then removed. \
+            "Volume {name} can be used while it copies the data from an image, which is then removed. \
              To wait for that: scpctl volume encrypt {name} --wait"
         ));
     } else {
-        app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
+        app.out.talk(format!("The restored data is in image {name}."));
     }
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
     let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };

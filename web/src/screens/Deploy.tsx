@@ -41,7 +41,7 @@ import {
   type Staged,
 } from "./app/compose";
 import { chooseImage, registryVariables, type Source, sourceOf } from "./app/source";
-import { filesKept, runtimeName } from "./app-forms";
+import { databaseUserField, filesKept, runtimeName } from "./app-forms";
 import { ENGINES } from "./database-forms";
 
 const PATHS: Record<Api["AdvicePath"], Label> = {
@@ -115,6 +115,9 @@ function dumpFields(staged: Staged) {
   const [top = "", another] = dumps.filter((path) => !path.includes("/"));
   const hasDatabase = (it: Values) => !!it.database || !!settings?.databases.length;
   const hint = t("It is imported if the database has no tables.");
+  const loss = t(
+    "A database that has tables from another dump is refused unless you choose this. Its present data is lost.",
+  );
   return {
     packaged_dump: dumps.length > 0 && {
       ...orNone(
@@ -132,6 +135,11 @@ function dumpFields(staged: Staged) {
       optional: true,
       hint: dumps.length > 0 ? t("A file that you choose here is used instead of the dump in the archive.") : hint,
     } satisfies Field,
+    replace_data: {
+      ...checkboxField(t("Drop all tables of the database first"), loss),
+      when: (it: Values) => !!(it.dump || it.packaged_dump),
+    },
+    database_user: { ...databaseUserField(), when: (it: Values) => hasDatabase(it) || !!existing },
   };
 }
 
@@ -218,6 +226,7 @@ const deploy = (staged: Staged, existing: Existing) =>
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", it.name), option("--db", it.database)],
       option("--import", fileArgument(it.dump || it.packaged_dump)),
+      [!!it.replace_data && "--replace-data", option("--db-user", it.database_user)],
       !!it.take_over && `--take-over=${it.take_over}`,
       option("--instances", it.instances),
       option("--memory", it.memory_mib && size(Number(it.memory_mib))),
@@ -236,6 +245,8 @@ const deploy = (staged: Staged, existing: Existing) =>
         take_over: it.take_over ? it.take_over === "true" : undefined,
         database: it.database || undefined,
         packaged_dump: it.packaged_dump || undefined,
+        replace_data: !!it.replace_data,
+        database_user: it.database_user || undefined,
         // The name may be that of a restricted application, which a deployment never opens.
         staff_only: it.access === "staff" ? accessRule(it) : undefined,
         instances: Number(it.instances) || undefined,

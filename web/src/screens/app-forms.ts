@@ -4,7 +4,7 @@ import { send } from "../api/client";
 import type { Api, App } from "../api/types";
 import { on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
-import { action, destructive, numberField, thenShow } from "../forms/model";
+import { action, destructive, type Field, numberField, thenShow } from "../forms/model";
 import { operate, report } from "../forms/operation";
 import { t } from "../i18n";
 import { href } from "../route";
@@ -164,3 +164,11 @@ export const removeVariable = (app: App, key: string) =>
     command: () => on("app env", app, option("--unset", key)),
     run: () => changeApp(app, { env: { [key]: null } }),
   }));
+
+export const databaseUserField = (): Field => ({
+  label: t("Database user"),
+  optional: true,
+  hint: t(
+    "A user or role from the dump has only its grants. Empty: a user with all rights. With row security, a name is needed (--db-user).",
+  ),
+});

@@ -17,6 +17,7 @@ import { Said } from "../ui/notices";
 import { Ago, Codes, Link, Links, Phase, Section, WebLink } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { accessOf } from "./app/access";
+import { UnknownLogins } from "./app/logins";
 import { AppLog, Services } from "./app/services";
 import {
   APPS,
@@ -92,6 +93,7 @@ const Summary = ({ item }: { item: App }) => (
         <Said text={text} />
       </p>
     ))}
+    <UnknownLogins app={item} />
     <Services app={item} />
     <Section title={t("Instances")}>
       <Table

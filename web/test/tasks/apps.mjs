@@ -187,6 +187,46 @@ async function operateService(admin) {
   await serves("desk", "role", "role-worker");
 }
 
+const REGISTRY_PAGE = `<?php
+$user = $_GET['user'] ?? getenv('DB_USER');
+$db = new PDO('pgsql:host=127.0.0.1;dbname=' . getenv('DB_NAME'), $user, $_GET['password'] ?? getenv('DB_PASSWORD'));
+echo 'rows: ', implode(' ', $db->query('SELECT name FROM resident')->fetchAll(PDO::FETCH_COLUMN)), '.';`;
+
+/** A trial and the final dump of a database with row security. Each is refused until its question is answered. */
+async function moveDatabase(admin) {
+  const trial = readFileSync(`${repository}cli/tests/inputs/files/dumps/pg-roles.sql`, "utf8");
+  await shell(`rm -rf console-registry; mkdir console-registry; cd console-registry
+    echo ${Buffer.from(REGISTRY_PAGE).toString("base64")} | base64 -d >index.php; zip -q residents.zip index.php`);
+  async function refusedAndAnswered(values, refusal, answer) {
+    await choose(admin, `${settings.share}/console-registry/residents.zip`);
+    await assert.rejects(admin.submit("Deploy", values), refusal);
+    await admin.dialog.getByRole("button", { name: "Cancel" }).click();
+    await deploy(admin, "residents", { ...values, ...answer });
+  }
+
+  admin.expected = ["/deploy"];
+  await admin.go("#/apps/deploy");
+  const first = { Name: "residents", Database: "postgres", "Database dump": file("trial.sql", trial) };
+  await refusedAndAnswered(first, /has row security/, { "Database user": "clerk" });
+  await serves("residents", "", "rows: Eva.");
+
+  await openTab(admin, "apps", "residents", "Releases");
+  admin.expected = ["/deploy"];
+  await admin.main.getByRole("link", { name: "Deploy a new release" }).click();
+  const final = { "Database dump": file("final.sql", trial.replace("Eva", "Ulla")) };
+  await refusedAndAnswered(final, /is not imported/, { "Drop all tables of the database first": true });
+  await serves("residents", "", "rows: Ulla.");
+}
+
+async function acceptLogin(admin) {
+  const path = "?user=legacy&password=computed";
+  assert.doesNotMatch(await fetchPage("residents", path), /rows:/);
+  await openTab(admin, "apps", "residents", "Summary");
+  await admin.submit("Accept the login", {}, admin.row("legacy"));
+  await serves("residents", path, "rows: Ulla.");
+  await shell("scpctl app delete residents --yes --purge --wait; scpctl db delete residents --yes --purge");
+}
+
 const needs = ["deploy-shop"];
 export const tasks = [
   { name: "deploy-shop", run: deployShop },
@@ -197,6 +237,8 @@ export const tasks = [
   { name: "connect-database", needs: [...needs, "create-database"], run: connectDatabase },
   { name: "mount-share", needs: ["transfer-files"], run: mountShare },
   { name: "roll-back-with-data", needs, run: rollBackWithData },
+  { name: "move-database", run: moveDatabase },
+  { name: "accept-login", needs: ["move-database"], run: acceptLogin },
   { name: "deploy-image", run: deployImage },
   { name: "deploy-compose", run: deployCompose },
   { name: "operate-compose-service", needs: ["deploy-compose"], run: operateService },

@@ -191,7 +191,13 @@ pub struct PackageDeploy {
     /// `mysql` or `postgres` to create a database, or the name of an existing one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// The id from `PUT /v1/files` of a dump, which is imported if the database has no tables.
+    /// The application's user in its first database. If a dump has a user or role of that name, it has only those grants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_user: Option<String>,
+    /// Drop the database's contents, and import the dump in their place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace_data: bool,
+    /// The id from `PUT /v1/files` of a dump. It is refused if the database has tables from elsewhere, unless they are replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dump: Option<String>,
     /// In place of `dump`: the path of a dump in the archive. That file is not deployed.

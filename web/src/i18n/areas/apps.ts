@@ -154,6 +154,30 @@ export const texts = {
   Disconnect: ["Desligar", "Desconectar", "Αποσύνδεση"],
   Download: ["Transferir", "Descargar", "Λήψη"],
   "Download {name}": ["Transferir {name}", "Descargar {name}", "Λήψη {name}"],
+  "Accept the login": ["Aceitar as credenciais", "Aceptar las credenciales", "Αποδοχή των στοιχείων σύνδεσης"],
+  "A database that has tables from another dump is refused unless you choose this. Its present data is lost.": [
+    "Sem esta opção, é recusada uma base de dados com tabelas de outro dump. Os dados atuais perdem-se.",
+    "Sin esta opción se rechaza una base de datos con tablas de otro volcado. Sus datos actuales se pierden.",
+    "Χωρίς αυτή την επιλογή απορρίπτεται μια βάση με πίνακες από άλλο dump. Τα τρέχοντα δεδομένα της χάνονται.",
+  ],
+  "A user or role from the dump has only its grants. Empty: a user with all rights. With row security, a name is needed (--db-user).":
+    [
+      "Um utilizador ou papel do dump tem apenas as suas permissões. Vazio: um utilizador com todos os direitos. Com segurança por linha, é preciso um nome (--db-user).",
+      "Un usuario o rol del volcado solo tiene sus permisos. Vacío: un usuario con todos los derechos. Con seguridad por filas hace falta un nombre (--db-user).",
+      "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: χρήστης με όλα τα δικαιώματα. Με ασφάλεια γραμμών απαιτείται όνομα (--db-user).",
+    ],
+  "Database user": ["Utilizador da base de dados", "Usuario de la base de datos", "Χρήστης της βάσης δεδομένων"],
+  "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.":
+    [
+      "Estas credenciais vão aceder aos dados reais. A palavra-passe errada de um visitante também aparece aqui, por isso aceite apenas as da própria aplicação.",
+      "Estas credenciales accederán a los datos reales. La contraseña errónea de un visitante también aparece aquí, así que acepte solo las de la propia aplicación.",
+      "Αυτά τα στοιχεία θα έχουν πρόσβαση στα πραγματικά δεδομένα. Εδώ εμφανίζεται και ο λάθος κωδικός ενός επισκέπτη, γι' αυτό αποδεχτείτε μόνο όσα ανήκουν στην εφαρμογή.",
+    ],
+  "Unknown database logins": [
+    "Credenciais de base de dados desconhecidas",
+    "Credenciales de base de datos desconocidas",
+    "Άγνωστα στοιχεία σύνδεσης βάσης δεδομένων",
+  ],
   "Drop all tables of the database first": [
     "Eliminar primeiro todas as tabelas da base de dados",
     "Eliminar antes todas las tablas de la base de datos",

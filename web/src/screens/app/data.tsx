@@ -10,7 +10,7 @@ import { t } from "../../i18n";
 import { ActionButton } from "../../ui/Actions";
 import { Codes, Link, Section } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { changeApp } from "../app-forms";
+import { changeApp, databaseUserField } from "../app-forms";
 import { ENGINES } from "../database-forms";
 
 const choiceField = <T extends Api["Reference"]>(
@@ -36,15 +36,22 @@ const bind = (app: App) =>
       name: choiceField(t("Database"), "/v1/databases", app, ({ id }) =>
         app.databases.every((it) => it.database.id !== id),
       ),
+      user: databaseUserField(),
     },
-    command: ({ name }) => on("app bind", app, name),
-    async run({ name }, context) {
+    command: ({ name, user }) => on("app bind", app, name, option("--db-user", user)),
+    async run({ name, user }, context) {
       const project = app.project?.id;
       const { engine, databases } = await get<Database>(url(`/v1/databases/${name}`, { project }));
       // A restored copy takes its original's place with the same options.
       const old = app.databases.find((it) => it.engine === engine);
       const any_login = old?.any_login;
-      const database = { name, any_login, scheme: old?.scheme, schema: databases.find((it) => it === old?.schema) };
+      const database = {
+        name,
+        user: user || undefined,
+        any_login,
+        scheme: old?.scheme,
+        schema: databases.find((it) => it === old?.schema),
+      };
       const push = { name: app.name, project, databases: [database] } satisfies Api["AppPush"];
       await operate("/v1/operations", { push }, context);
     },

@@ -118,13 +118,7 @@ async fn plan(
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
         owner.city = capacity::check(call, project, &query)?;
     }
-    let file = body.packaged_dump.as_ref().map(|_| dump_id(call).to_string()).or_else(|| body.dump.clone());
-    let mut dump = file.map(|file| Dump { file, ..Dump::default() });
-    let database = |it: WantedDatabase| PushDatabase { dump: dump.take(), ..PushDatabase::from(it) };
-    let databases = wanted.into_iter().map(database).collect();
-    if dump.is_some() {
-        return Err(Problem::invalid_field("database", "is needed for a dump"));
-    }
+    let databases = databases(call, wanted, body)?;
     let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
     let (package, conflicts) = (Some(package_id(call).to_string()), body.conflicts.clone());
     let change = AppChange {
@@ -138,6 +132,30 @@ async fn plan(
     check_claims(&call.state, project, &push)
         .map_err(|TakeOver(why)| Problem::invalid_field("take_over", why))?;
     Ok((push, packed))
+}
+
+/// The databases to bind. The first one gets the dump and the stated user.
+fn databases(
+    call: &Call,
+    wanted: Vec<WantedDatabase>,
+    body: &v1::PackageDeploy,
+) -> Result<Vec<PushDatabase>, Problem> {
+    let file = body.packaged_dump.as_ref().map(|_| dump_id(call).to_string()).or_else(|| body.dump.clone());
+    let dump = file.map(|file| Dump { file, replace_data: body.replace_data, ..Dump::default() });
+
+    let mut databases: Vec<PushDatabase> = wanted.into_iter().map(PushDatabase::from).collect();
+    match databases.first_mut() {
+        Some(first) => {
+            first.dump = dump;
+            first.user = body.database_user.clone();
+        }
+        None if dump.is_some() => return Err(Problem::invalid_field("database", "is needed for a dump")),
+        None if body.database_user.is_some() => {
+            return Err(Problem::invalid_field("database", "is needed for a database user"));
+        }
+        None => {}
+    }
+    Ok(databases)
 }
 
 /// Finds out before a push starts whether it needs a decision of its user.
@@ -201,6 +219,11 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         "packaged_dump",
         "cannot be combined with dump",
     );
+    let has_dump = body.dump.is_some() || body.packaged_dump.is_some();
+    invalid.check(has_dump || !body.replace_data, "replace_data", "needs a dump");
+    if let Some(user) = &body.database_user {
+        invalid.name("database_user", user);
+    }
     let instances = body.instances.map(|min| {
         invalid.within("instances", min.into(), 1..=INSTANCES_MAX.into());
         if let Some(max) = body.max_instances {

@@ -316,6 +316,7 @@ pub fn database_of(members: u8) -> Spec {
         former_versions: Vec::new(),
         restored_at: Default::default(),
         main_schema: None,
+        sort_orders: Default::default(),
         kept_moments: BTreeSet::new(),
         defaults: Default::default(),
         version: None,

@@ -14,7 +14,7 @@ use scp_client::{
     },
 };
 use scp_model::{database::Engine, site::Route};
-use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase};
+use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,7 +23,7 @@ pub use self::claims::{
 };
 use crate::{
     Error, Exit, Host, Result,
-    dump::{self, DatabaseLogin, Dump, DumpRegion, Purpose},
+    dump::{self, DatabaseLogin, DefaultOwner, Dump, DumpRegion},
     problem::found,
     text::mib,
     wait,
@@ -61,7 +61,7 @@ pub struct PushDatabase {
     pub engine: Option<String>,
     /// The database within it, which is created if necessary.
     pub schema: Option<String>,
-    /// The application's database user, which is created. If a PostgreSQL dump has a role of that name, the user has only its grants.
+    /// The application's database user, which is created. If a dump has a user or role of that name, it has only those grants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     pub any_login: Option<bool>,
@@ -305,29 +305,69 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     }
     let role = wanted.user.as_ref().filter(|_| bind.user.is_some());
     role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
+    let mut row_security = database.spec.row_security.clone();
     if let Some(change) = change {
         client.change_resource::<Database>(&database.id, None, &change).await?;
-        wait::database(host, client, &database.id).await?;
+        row_security = wait::database(host, client, &database.id).await?.spec.row_security;
     }
-    let mut region = DumpRegion::default();
-    if let Some((dump, mut user)) = wanted.dump.as_ref().zip(user) {
+
+    let restricted = row_security.remove(&schema);
+    let default_owner = default_owner(owner, wanted, &bind, restricted.as_deref());
+    let is_replaced = wanted.dump.as_ref().is_some_and(|dump| dump.replace_data);
+    let prepared = if !is_replaced
+        && let Some((default_owner, roles)) = default_owner.as_ref().zip(restricted)
+    {
+        let roles: Vec<&str> = roles.iter().map(String::as_str).collect();
+        Err(default_owner.refusal(&format!("the database {}", database.name), &roles))
+    } else if let Some((dump, mut importer)) = wanted.dump.as_ref().zip(user) {
         // The dump may restrict the stated user, so another one imports it.
         if role.is_some() {
-            user = owner.import_user();
-            let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };
+            importer = owner.import_user();
+            let change = DatabaseChange { user: Some(importer.clone()), ..Default::default() };
             client.change_resource::<Database>(&database.id, None, &change).await?;
             wait::database(host, client, &database.id).await?;
         }
-        let is_temporary = bind.user.as_ref() != Some(&user.name);
-        let purpose = if is_temporary { Purpose::Seed } else { Purpose::SeedWithoutRole };
-        let seeded = dump::load(&DatabaseLogin::of(&database, &schema, &user), dump, purpose, host).await;
-        if is_temporary {
-            let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
-            client.change_resource::<Database>(&database.id, None, &change).await?;
+        let seeded =
+            dump::seed(&DatabaseLogin::of(&database, &schema, &importer), dump, default_owner, host).await;
+        if bind.user.as_ref() != Some(&importer.name) {
+            remove_user(&database, &importer.name, host).await?;
         }
-        region = seeded?.region;
+        seeded.map(|outcome| outcome.region)
+    } else {
+        Ok(DumpRegion::default())
+    };
+
+    // Remove a new user again, or its name would be taken when the command is repeated with what a refusal asks for.
+    let is_refused = prepared.as_ref().is_err_and(|error| error.exit != Exit::Unavailable);
+    if is_refused && let Some(new) = bind.user.as_ref().filter(|user| !database.spec.users.contains(user)) {
+        remove_user(&database, new, host).await?;
     }
-    Ok(Bound { bind, region })
+    Ok(Bound { bind, region: prepared? })
+}
+
+/// The application's user, if it is an owner of the tables without anybody having said so. `restricted` are the roles that the
+/// database's present row security binds.
+fn default_owner(
+    owner: &Owner<'_>,
+    wanted: &PushDatabase,
+    bind: &AppBind,
+    restricted: Option<&[String]>,
+) -> Option<DefaultOwner> {
+    let user = match (&wanted.user, &bind.user) {
+        (None, Some(new)) => new,
+        (None, None) if restricted.is_none() => {
+            &owner.bound.iter().find(|bound| bound.database.id == bind.database)?.user
+        }
+        // An existing binding beside row security has passed this check before.
+        (None, None) | (Some(_), _) => return None,
+    };
+    is_default_user(user, owner.name).then(|| DefaultOwner { app: owner.name.into(), user: user.clone() })
+}
+
+async fn remove_user(database: &Resource<Database>, user: &str, host: &dyn Host) -> Result<()> {
+    let change = DatabaseChange { without_user: Some(user.to_owned()), ..Default::default() };
+    host.client().await?.change_resource::<Database>(&database.id, None, &change).await?;
+    Ok(())
 }
 
 /// Refuses to replace the password of an existing user. After an interruption, the user is that of the earlier attempt.

@@ -47,3 +47,9 @@ newest_fulls() {
     backup_files "$1" | grep -F "$(backup_files "$1" | grep -o 'full-[0-9-]*$' | sort | tail -1)" | grep "${others[@]}"
 }
 archived_logs() { backup_files "$1" | grep -o 'log-.*' | sort -u; }
+
+# as_platform SQL: as the superuser at the primary of pg, whose password the replicas know.
+as_platform() {
+    for it in n1 n2 n3; do on $it grep -oP 'password=\K\w+' "$(mounted pg)/conf/role.conf"; done | head -1 >scp.password
+    on "$(primary pg)" superuser -d pg -c "$1"
+}

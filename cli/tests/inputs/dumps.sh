@@ -43,3 +43,6 @@ moved() { scpctl app run "$1" -- php index.php; }
 # in_reg USER SQL: with the password in reg.USER.
 in_reg() { PGPASSWORD=$(cat "reg.$1") scpctl db connect reg -U "$1" -- -qAt -F ' ' -v ON_ERROR_STOP=1 -c "$2"; }
 in_copy() { MYSQL_PWD=$(cat before.password) scpctl db connect before -d old -- -BNe "$1"; }
+
+# in_inner USER DATABASE SQL: in an inner database of my, with the password in my.USER.
+in_inner() { MYSQL_PWD=$(cat "my.$1") scpctl db connect my -U "$1" -d "$2" -- -BNe "$3"; }

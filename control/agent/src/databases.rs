@@ -51,6 +51,10 @@ impl Round<'_> {
             fact.health.is_outdated &= self.state.level >= Level::FOURTH;
             fact.health.refused_root.take_if(|_| self.state.level < Level::FOURTH);
             fact.health.root.take_if(|_| self.state.level < Level::FOURTH);
+            if self.state.level < Level::FIFTH {
+                fact.health.has_unlogged_tables = false;
+                fact.health.row_security.clear();
+            }
             if self.state.level >= Level::THIRD { fact } else { as_of_second_level(fact) }
         });
         if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
@@ -85,6 +89,7 @@ impl Round<'_> {
                 .flat_map(|it| it.database_extensions.clone())
                 .collect(),
             locale: database.effective_locale().cloned(),
+            sort_orders: database.sort_orders.clone(),
             settings: database.effective_settings(),
             may_restart: status.restarting == Some(me),
             restarts: database.restarts,

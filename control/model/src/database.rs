@@ -28,7 +28,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::member::{Member, MemberHealth, MemberPhase};
+pub use self::member::{Member, MemberHealth, MemberPhase, RowSecurity};
 use self::upgrade::{FormerVersion, Period, Upgrade, UpgradePhase};
 use crate::{
     Digest, Epoch, Name, NodeId, ResourceId, Resources, Since, Timestamp,
@@ -167,6 +167,10 @@ pub struct Database {
     /// The city's region when the database was created. It applies where neither the owner nor a dump states another.
     #[serde(default, with = "Since::<5>")]
     pub defaults: RegionSettings,
+    /// Logical databases of PostgreSQL that are to be recreated if they are empty, each with its new ICU locale or
+    /// [`locale::CODE_POINTS`].
+    #[serde(default, with = "Since::<5>")]
+    pub sort_orders: BTreeMap<Name, String>,
     /// Moments that stay restorable beyond [`BACKUP_RETENTION_MS`].
     #[serde(default, with = "Since::<5>")]
     pub kept_moments: BTreeSet<Timestamp>,
@@ -304,6 +308,7 @@ impl Database {
             restored_at: Timestamp(0),
             main_schema: None,
             defaults: RegionSettings::default(),
+            sort_orders: BTreeMap::new(),
             kept_moments: BTreeSet::new(),
         }
     }
@@ -403,6 +408,12 @@ impl DatabaseStatus {
     /// Whether the primary is stopped while an upgrade converts its data to the new major version.
     pub fn is_converting(&self) -> bool {
         self.upgrade.as_ref().is_some_and(|it| it.phase == UpgradePhase::Converting)
+    }
+
+    /// Whether the primary has tables that no replica has, so that a switchover would empty them.
+    pub fn has_unlogged_tables(&self) -> bool {
+        let primary = self.primary.and_then(|node| self.members.get(&node));
+        primary.is_some_and(|member| member.health.has_unlogged_tables)
     }
 
     /// Whether the database was in use and no server has any of its data left.

@@ -353,6 +353,7 @@ pub struct EnsureMember {
     /// Extensions that an administrator has added to the allow list.
     pub allowed_extensions: BTreeSet<Name>,
     pub locale: Option<String>,
+    pub sort_orders: BTreeMap<Name, String>,
     pub settings: crate::database::settings::Settings,
     /// It is this member's turn to restart, if new resources or settings need that.
     pub may_restart: bool,

@@ -7,6 +7,7 @@
 //!   So does a primary that is the last member with an unencrypted disk: it converts its disk as a replica.
 //!   An outdated primary hands over when its replicas have restarted with the new package.
 //!   It begins only when replicas follow: open transactions need them to commit, and the successor needs the end of the log.
+//!   It also waits until the primary has converted its unlogged tables, which no replica has.
 //! - A member leaves a disk that is being removed, or has been missing or failing for [`REBUILD_MS`]. If no other node fits, it
 //!   is recreated on another disk of its node, provided that commits do not need it meanwhile, or that its disk has failed.
 
@@ -186,7 +187,8 @@ fn replacement(
     let awaits_replica = replicas().any(|it| has_phase(status, it.id, MemberPhase::Starting));
     let hands_over =
         leaves(known) || is_last_to_encrypt(database, status, primary) || is_last_to_update(status, member);
-    match (is_lost || is_failing || is_deserted, known.is_up() && hands_over && has_heir && !awaits_replica) {
+    let can_hand_over = known.is_up() && has_heir && !awaits_replica && !status.has_unlogged_tables();
+    match (is_lost || is_failing || is_deserted, hands_over && can_hand_over) {
         (true, _) => Some(false),
         (false, true) => Some(true),
         (false, false) => None,

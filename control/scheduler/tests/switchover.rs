@@ -123,6 +123,23 @@ fn an_outdated_primary_hands_over_after_its_replicas_have_restarted() {
 }
 
 #[test]
+fn a_primary_with_unlogged_tables_hands_over_only_after_their_conversion() {
+    let (mut town, primary, _) = serving();
+    town.rise_to(4);
+    town.rise_to(5);
+    let (level, lost, backup) = Default::default();
+    let run = MemberRun::Serving { settled: 1, warning: None, level, lost, backup };
+    let outdated = MemberHealth { is_outdated: true, ..MemberHealth::default() };
+
+    let unlogged = MemberHealth { has_unlogged_tables: true, ..outdated.clone() };
+    report_health(&mut town, primary, run.clone(), unlogged);
+    assert_eq!(replacement(&town), None);
+
+    report_health(&mut town, primary, run, outdated);
+    assert_eq!(replacement(&town), Some(true));
+}
+
+#[test]
 fn explain_does_not_count_a_failing_member() {
     let (mut town, _, [replica, _]) = serving();
     report(&mut town, replica, failing());

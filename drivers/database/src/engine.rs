@@ -406,6 +406,14 @@ pub(crate) trait Engine: BackupSource {
     fn advice(&self) -> Option<String> {
         None
     }
+    /// Names a table that a switchover would empty, and what its conversion waits for.
+    fn unlogged_table(&self, _asked: &EnsureMember) -> Option<String> {
+        None
+    }
+    /// What the last [`Engine::settle`] has found.
+    fn row_security(&self) -> database::RowSecurity {
+        Default::default()
+    }
 }
 
 #[cfg(test)]

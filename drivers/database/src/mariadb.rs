@@ -459,8 +459,10 @@ impl Engine for MariaDb {
     }
 
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()> {
+        let is_ready = self.is_ready_for_commits().await?;
+        let commits = if is_ready { users::Commits::Complete } else { users::Commits::WaitForReplica };
         tokio::select! {
-            done = users::settle(&self.here, asked) => done,
+            done = users::settle(&self.here, asked, commits) => done,
             () = self.hurry() => Ok(()),
         }
     }

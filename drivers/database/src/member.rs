@@ -94,6 +94,11 @@ struct Member {
     settled: u64,
     warning: Option<String>,
     settle_at: Instant,
+    /// Whether the spec was applied since the engine started and admitted clients. That also resumes the engine's background work, and
+    /// does what had to wait for a replica.
+    is_engine_settled: bool,
+    /// See [`MemberHealth::has_unlogged_tables`].
+    has_unlogged_tables: bool,
     /// The member's role in the last iteration of its loop.
     role: Role,
     /// When this member, whose log may lack acknowledged commits, halted so that the members' log positions
@@ -159,6 +164,8 @@ impl Member {
             settled: 0,
             warning: None,
             settle_at: Instant::now(),
+            is_engine_settled: false,
+            has_unlogged_tables: false,
             role: Role::Halted,
             compared_since: None,
             outage: None,
@@ -196,6 +203,7 @@ impl Member {
         if !is_same_role(&self.role, &order.role) {
             (self.role, self.outage, self.monitor) = (order.role.clone(), None, Monitor::default());
             (self.standby, self.is_outdated) = (None, false);
+            self.has_unlogged_tables = false;
         }
         self.read_note(order)?;
         self.settle_version(order)?;
@@ -278,6 +286,8 @@ impl Member {
             upgrade: self.upgrade_report.clone(),
             refused_root: self.refused_root,
             is_unverified: self.note.as_ref().is_some_and(|note| note.is_unverified),
+            has_unlogged_tables: self.has_unlogged_tables,
+            row_security: self.engine.as_ref().map(|engine| engine.row_security()).unwrap_or_default(),
             ..self.monitor.health()
         }
     }
@@ -313,6 +323,7 @@ impl Member {
     async fn start(&mut self, engine: &dyn Engine, order: &EnsureMember, mode: Mode) -> io::Result<()> {
         (self.may_have_strays, self.has_read_log, self.log_end) = (true, false, None);
         self.is_outdated = false;
+        self.is_engine_settled = false;
         self.pace.disturb();
         self.sync_disk().await?;
         let is_recovering = |_| io::Error::other("its engine is still recovering");
@@ -425,6 +436,7 @@ impl Member {
         // Drop the backup tasks and the watchdog, because they hold references to the former engine.
         (self.site, self.keeper, self.standby, self.watchdog) = (Some(site.clone()), None, None, None);
         self.engine = Some(engine_of(order.engine, site));
+        self.is_engine_settled = false;
         Ok(())
     }
 
@@ -478,13 +490,17 @@ impl Member {
     /// Applies the requested users, databases and extensions.
     async fn settle(&mut self, engine: &dyn Engine, order: &EnsureMember) {
         let is_restarted = self.note().restarts >= order.restarts;
-        if self.settled == order.generation || self.settle_at > Instant::now() || !is_restarted {
+        let is_settled = self.is_engine_settled && self.settled == order.generation;
+        if is_settled || self.settle_at > Instant::now() || !is_restarted {
             return;
         }
         // One part of the spec that cannot be applied is no reason to skip the rest.
         self.warning = engine.settle(order).await.err().map(|error| error.to_string());
         match self.warning {
-            None => self.settled = order.generation,
+            None => {
+                self.settled = order.generation;
+                self.is_engine_settled = true;
+            }
             Some(_) => self.settle_at = Instant::now() + SETTLE_EVERY,
         }
     }

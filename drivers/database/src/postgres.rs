@@ -15,12 +15,14 @@ pub(crate) mod history;
 mod routines;
 mod script_guard;
 mod settings;
+mod sort_order;
 mod standby;
+mod unlogged;
 mod unopened;
 pub(crate) mod users;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -31,7 +33,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use rustix::process::Signal;
 use scp_model::{
     Name, NodeId,
-    database::{Activity, Position},
+    database::{Activity, Position, RowSecurity},
     followers::Asked,
     op::EnsureMember,
 };
@@ -76,6 +78,9 @@ pub(crate) struct Postgres {
     /// Set once the limit on the WAL that replication slots retain has been stored in the data directory.
     slots_bounded: OnceCell<()>,
     advice: watch::Sender<Option<String>>,
+    /// By logical database.
+    conversions: std::sync::Mutex<BTreeMap<Name, unlogged::Conversion>>,
+    row_security: std::sync::Mutex<RowSecurity>,
 }
 
 fn failed(error: &tokio_postgres::Error) -> io::Error {
@@ -101,6 +106,8 @@ impl Postgres {
             saved: Mutex::default(),
             slots_bounded: OnceCell::new(),
             advice: watch::Sender::default(),
+            conversions: Default::default(),
+            row_security: Default::default(),
         }
     }
 
@@ -359,6 +366,14 @@ impl Engine for Postgres {
         self.advice.borrow().clone()
     }
 
+    fn unlogged_table(&self, asked: &EnsureMember) -> Option<String> {
+        scp_host::lock(&self.conversions).values().find_map(|conversion| conversion.warning(asked))
+    }
+
+    fn row_security(&self) -> RowSecurity {
+        scp_host::lock(&self.row_security).clone()
+    }
+
     async fn replay(&self) -> io::Result<Replay> {
         self.replay_progress().await
     }
@@ -436,8 +451,12 @@ impl Engine for Postgres {
         for role in unwanted {
             outcome = outcome.and(self.remove_user(&role).await);
         }
+        outcome = outcome.and(self.drop_spare_databases().await);
         for schema in &asked.schemas {
             self.make_schema(schema).await?;
+            if let Some(order) = asked.sort_orders.get(schema) {
+                outcome = outcome.and(self.settle_sort_order(schema, order).await);
+            }
             outcome = outcome.and(self.settle_routines(schema).await);
             outcome = outcome.and(self.settle_extensions(schema, asked).await);
         }

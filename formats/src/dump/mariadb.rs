@@ -8,8 +8,15 @@ const OLD_DATABASE: &str = "left out the old database's name and tuning";
 const OMITTED: [(&str, &[&str]); 3] = [
     (OLD_DATABASE, &["CREATE|ALTER|DROP DATABASE|SCHEMA", "CREATE OR REPLACE DATABASE|SCHEMA"]),
     (
-        "left out users and grants",
-        &["GRANT|REVOKE", "CREATE|ALTER|DROP USER|ROLE", "SET PASSWORD", "SET DEFAULT ROLE"],
+        "left out the passwords and hosts of users, and their privileges outside the database",
+        &[
+            "GRANT|REVOKE",
+            "CREATE|ALTER|DROP USER|ROLE",
+            "CREATE OR REPLACE USER|ROLE",
+            "SET PASSWORD|ROLE",
+            "SET DEFAULT ROLE",
+            "EXECUTE IMMEDIATE CONCAT ( ? , @ current_role )",
+        ],
     ),
     (
         "left out replication and other settings of the old server",
@@ -66,6 +73,9 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     if let Some((note, _)) = OMITTED.iter().find(|(_, patterns)| statement.starts_any(patterns)) {
         return Action::Omit(note);
     }
+    if statement.starts("SELECT COALESCE ( CURRENT_ROLE ( ) , ? ) INTO @ current_role") {
+        return Action::Replace("");
+    }
     if let Some(database) = database {
         remove_qualifiers(statement, database, report);
     }
@@ -97,7 +107,7 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
 #[derive(Default)]
 pub struct Sequences {
     /// The database that the dump's header names.
-    source: Option<String>,
+    pub source: Option<String>,
     exist: bool,
 }
 

@@ -15,6 +15,7 @@
 
 mod container;
 mod ending;
+mod grants;
 mod large;
 pub mod lexer;
 mod mariadb;
@@ -38,9 +39,10 @@ use scp_model::Digest;
 use sha2::{Digest as _, Sha256};
 
 pub use self::container::{read as unpack, read_from as unpack_from};
+pub use self::grants::{Account, Object};
 pub use self::program::{ROOTS, postgres_program, program_name};
 pub use self::region::{Region, SortOrder};
-pub use self::roles::{Membership, Roles};
+pub use self::roles::{Membership, RESTRICTED, Roles};
 use self::{
     ending::Endings,
     region::Regions,
@@ -48,6 +50,8 @@ use self::{
     statement::Statement,
 };
 
+/// Prefix of the comments in which an export has MariaDB's grants.
+pub const GRANT_COMMENT: &str = "-- Grant of the database: ";
 /// MariaDB's own databases in a dump of a whole server.
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 
@@ -91,9 +95,17 @@ pub struct Report {
     pub settings: BTreeMap<String, String>,
     /// The roles that must exist before the SQL runs.
     pub roles: Roles,
+    /// MariaDB's users and roles, with their privileges in the selected database.
+    pub accounts: Vec<Account>,
 }
 
 impl Report {
+    /// The users and roles that get only the dump's grants.
+    pub fn restricted(&self) -> Vec<&str> {
+        let accounts = self.accounts.iter().filter(|account| account.is_restricted);
+        self.roles.restricted().into_iter().chain(accounts.map(|account| account.name.as_str())).collect()
+    }
+
     fn note(&mut self, note: impl Into<String>) {
         *self.notes.entry(note.into()).or_default() += 1;
     }
@@ -181,6 +193,7 @@ pub fn translate_sql(
         hasher: Sha256::new(),
         regions: Regions::default(),
         settings: settings::SessionSettings::default(),
+        grants: grants::Grants::default(),
     };
     while translation.step()? {}
     translation.finish()
@@ -202,6 +215,7 @@ struct Translation<'a> {
     hasher: Sha256,
     regions: Regions,
     settings: settings::SessionSettings,
+    grants: grants::Grants,
 }
 
 impl Translation<'_> {
@@ -231,11 +245,7 @@ impl Translation<'_> {
                     return Err(DumpError::OtherEngine(other));
                 }
                 _ => {
-                    self.sequences.see_comment(&text);
-                    // An export of one database as SQL describes that database in a comment.
-                    if text.starts_with(b"-- CREATE DATABASE ") {
-                        self.regions.see_database(&Statement::new(text[3..].to_vec(), self.script.syntax));
-                    }
+                    self.comment(&text);
                     self.skip_from(line)?;
                 }
             },
@@ -267,6 +277,18 @@ impl Translation<'_> {
             }
         }
         Ok(true)
+    }
+
+    fn comment(&mut self, text: &[u8]) {
+        self.sequences.see_comment(text);
+
+        // An export as SQL describes its database and MariaDB's grants in comments, so that any user can load it anywhere.
+        let statement = |start: usize| Statement::new(text[start..].to_vec(), self.script.syntax);
+        if text.starts_with(b"-- CREATE DATABASE ") {
+            self.regions.see_database(&statement(3));
+        } else if text.starts_with(GRANT_COMMENT.as_bytes()) && self.options.engine == Engine::MariaDb {
+            self.grants.see_statement(&statement(GRANT_COMMENT.len()), self.database.as_deref());
+        }
     }
 
     fn select(&mut self, database: String) {
@@ -317,7 +339,13 @@ impl Translation<'_> {
     fn statement(&mut self, text: Vec<u8>, line: u64) -> Result<(), DumpError> {
         let (syntax, delimiter) = (self.script.syntax, self.script.delimiter.clone());
         self.hash(&text);
+        if self.is_in_system_database() {
+            self.grants.see_system_table(&text, syntax);
+        }
         let mut statement = Statement::new(text, syntax);
+        if syntax.engine == Engine::MariaDb {
+            self.grants.see_statement(&statement, self.database.as_deref());
+        }
         self.endings.see_statement(&statement, line);
         self.regions.see_database(&statement);
         if syntax.engine == Engine::Postgres {
@@ -395,14 +423,21 @@ impl Translation<'_> {
         if !is_one_selected {
             return Err(DumpError::Databases(self.databases.into_iter().collect()));
         }
+        let selected = self.options.only.as_ref().or(self.databases.first());
+        let accounts = self.grants.accounts(selected.or(self.sequences.source.as_ref()).map(String::as_str));
         // A dump without content is valid if it has a header and a trailer: its database was empty.
-        if !self.has_content && !self.endings.has_seen_ending() {
+        if !self.has_content && accounts.is_empty() && !self.endings.has_seen_ending() {
             return Err(DumpError::Empty);
         }
-        let selected = self.options.only.as_ref().or(self.databases.first());
         let region = self.regions.of(selected);
         let settings = self.settings.of(selected, self.report.roles.owner());
-        Ok(Report { digest: Digest(self.hasher.finalize().into()), region, settings, ..self.report })
+        Ok(Report {
+            digest: Digest(self.hasher.finalize().into()),
+            region,
+            settings,
+            accounts,
+            ..self.report
+        })
     }
 }
 

@@ -8,6 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, postgres::MISSING_OBJECT, statement::Statement};
 
+/// The role whose members are restricted in a managed database. An export names it for a user that no grant would name.
+pub const RESTRICTED: &str = "scp_restricted";
+/// PostgreSQL's roles that stand for privileges on all tables.
+const DATA_ROLES: [(&str, &str); 2] =
+    [("pg_read_all_data", "SELECT"), ("pg_write_all_data", "INSERT, UPDATE, DELETE")];
 /// Kinds of objects that belong to the old server.
 const SERVER_OBJECTS: &str = "DATABASE|TABLESPACE|PARAMETER|LANGUAGE|FOREIGN";
 /// Kinds of objects with privileges, as `ALTER` and as `GRANT` name them.
@@ -70,6 +75,11 @@ impl Roles {
     pub fn restricted(&self) -> BTreeSet<&str> {
         let owner = self.owner();
         let mut pending: Vec<&str> = self.named.iter().chain(self.owned.keys()).map(String::as_str).collect();
+        let marked = self.memberships.iter().filter(|membership| {
+            membership.role == RESTRICTED || DATA_ROLES.iter().any(|(role, _)| *role == membership.role)
+        });
+        pending.extend(marked.map(|membership| membership.member.as_str()));
+
         let mut found = BTreeSet::new();
         while let Some(role) = pending.pop() {
             if role != "public" && !is_owner(role, owner) && found.insert(role) {
@@ -86,6 +96,19 @@ impl Roles {
         self.memberships.iter().filter(move |membership| {
             restricted.contains(membership.role.as_str()) && restricted.contains(membership.member.as_str())
         })
+    }
+
+    /// The restricted members of `pg_read_all_data` and `pg_write_all_data`, each with its privileges on all tables. They cannot
+    /// have the roles themselves, which cover the passwords in the catalog too.
+    pub fn privileges_on_all_tables(&self) -> Vec<(&str, &'static str)> {
+        let restricted = self.restricted();
+        let memberships =
+            self.memberships.iter().filter(|membership| restricted.contains(membership.member.as_str()));
+        let held = memberships.filter_map(|membership| {
+            let (_, privileges) = DATA_ROLES.iter().find(|(role, _)| *role == membership.role)?;
+            Some((membership.member.as_str(), *privileges))
+        });
+        held.collect()
     }
 
     /// Adapts a statement that names roles; `None` if other rules decide about it.

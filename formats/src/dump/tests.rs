@@ -312,3 +312,64 @@ fn all_roles_but_the_owner_are_restricted_to_their_grants() {
     }
     assert!(!sql.contains("app") && !sql.contains("other"), "{sql}");
 }
+
+#[test]
+fn a_role_that_may_read_all_data_is_restricted_to_that() {
+    let roles =
+        report("CREATE TABLE t (); GRANT pg_read_all_data TO audit; GRANT scp_restricted TO idle;", Postgres)
+            .roles;
+    assert_eq!(Vec::from_iter(roles.restricted()), ["audit", "idle"]);
+    assert_eq!(roles.privileges_on_all_tables(), [("audit", "SELECT")]);
+}
+
+/// One line for each restricted account of a MariaDB dump.
+fn restricted_accounts(dump: &str) -> Vec<String> {
+    let accounts = report(dump, MariaDb).accounts.into_iter().filter(|account| account.is_restricted);
+    accounts.map(|account| format!("{} {:?}", account.name, account.privileges).replace('"', "")).collect()
+}
+
+#[test]
+fn mariadb_users_have_their_grants_and_those_of_their_roles_in_the_selected_database() {
+    let dump = r"USE town_hall; CREATE TABLE t (a int);
+        GRANT ALL PRIVILEGES ON *.* TO root@localhost, 'admin'@'%' IDENTIFIED BY 'a,b' WITH GRANT OPTION;
+        GRANT SELECT ON `town\_%`.* TO reader; GRANT reader TO ana@'10.%';
+        GRANT ALL ON scratch.* TO ana; GRANT USAGE, FILE ON *.* TO idle;
+        GRANT ALL ON `%`.* TO rui; GRANT SELECT, DELETE ON town_hall.* TO rui; REVOKE DELETE ON town_hall.* FROM rui;
+        GRANT INSERT, UPDATE (a, `b`) ON t TO clerk; GRANT ALL ON FUNCTION town_hall.f TO clerk;";
+    assert_eq!(
+        restricted_accounts(dump),
+        [
+            "ana {Database: {SELECT}}",
+            "clerk {Table(t): {INSERT}, Column { table: t, column: a }: {UPDATE}, \
+             Column { table: t, column: b }: {UPDATE}, Function(f): {ALTER ROUTINE, EXECUTE}}",
+            "idle {}",
+            "reader {Database: {SELECT}}",
+            "rui {Database: {SELECT}}",
+        ]
+    );
+
+    let unnamed = "GRANT ALL ON old.* TO app; GRANT SELECT ON old.* TO reports;";
+    assert_eq!(restricted_accounts(unnamed), ["reports {Database: {SELECT}}"]);
+}
+
+#[test]
+fn mariadb_users_are_found_in_the_tables_of_a_whole_server() {
+    let dump = r#"USE `mysql`;
+        CREATE TABLE `db` (`Host` char(255), `Db` char(64), `User` char(128), `Select_priv` enum('N','Y'),
+            `Insert_priv` enum('N','Y'), PRIMARY KEY (`Host`,`Db`,`User`), KEY `User` (`User`));
+        INSERT INTO `db` VALUES ('%','town\\_hall','reports','Y','N'),('%','other','reports','Y','Y');
+        INSERT INTO `global_priv` (`Host`, `User`, `Priv`) VALUES ('%','backup','{\"access\":131073}'),
+            ('%','admin','{\"access\":18446744073709551615}');
+        INSERT INTO `tables_priv` (`Db`, `User`, `Table_name`, `Table_priv`) VALUES ('town_hall','desk','t','Insert,Grant');
+        INSERT INTO `roles_mapping` (`User`, `Role`) VALUES ('ana','desk');
+        USE `town_hall`; CREATE TABLE t (a int);"#;
+    assert_eq!(
+        restricted_accounts(dump),
+        [
+            "ana {Table(t): {INSERT}}",
+            "backup {Database: {LOCK TABLES, SELECT}}",
+            "desk {Table(t): {INSERT}}",
+            "reports {Database: {SELECT}}",
+        ]
+    );
+}

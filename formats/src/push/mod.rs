@@ -24,7 +24,8 @@ pub use self::{
     mode::{Mode, can_write, persistent_share_mib},
     recorded::RESETTABLE,
     services::{
-        Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, is_numbered, new_password, numbered,
+        Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, is_default_user, is_numbered,
+        new_password, numbered,
     },
     version::check_runtime,
 };

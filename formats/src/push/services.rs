@@ -105,6 +105,12 @@ pub fn is_numbered(name: &str, usual: &str) -> bool {
     number.is_some_and(|number| numbered(usual, number) == name)
 }
 
+/// Whether an application's database user has the name that it gets when nobody states one.
+pub fn is_default_user(user: &str, app: &str) -> bool {
+    let usual = joined(app, "app");
+    user == usual || is_numbered(user, &usual)
+}
+
 fn own_share(name: &str, app: Option<&v1::App>) -> String {
     let usual = joined(name, "files");
     let mut mounted = app.iter().flat_map(|app| &app.mounts).map(|mount| &mount.share);

@@ -84,6 +84,13 @@ pub struct Database {
     /// The city's time zone when the database was created. It applies unless `settings` has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_time_zone: Option<String>,
+    /// Whether an import can keep a dump's grants and sort order. That needs release 0.5 on all servers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_grants: bool,
+    /// The logical databases that had row security and restricted roles when the database was last changed, each with up to ten of
+    /// those roles.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub row_security: BTreeMap<String, Vec<String>>,
     /// Engine settings that the owner has set.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
@@ -348,6 +355,10 @@ pub struct DatabaseChange {
     /// A logical database to add.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
+    /// Logical databases of PostgreSQL, each with an ICU locale, or `C` for the order of code points. One that has another sort order
+    /// is recreated whenever it is empty, until `null` withdraws the request. An import uses this for the locale of its dump.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sort_orders: BTreeMap<String, Option<String>>,
     /// Makes a full backup now unless the last one is newer than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_after: Option<Time>,

@@ -7,7 +7,7 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-use scp_package::dump::Engine;
+use scp_package::dump::{Engine, GRANT_COMMENT};
 use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{
@@ -24,6 +24,15 @@ const FORCED_TABLES: &str = "
         SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''), ''), oid::regclass
     FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity";
+/// Query for what `pg_dump` does not write about the restricted roles: which are members of others, and which have no grant in this
+/// database. Those would become owners in an import.
+const MEMBERSHIPS: &str = "
+    SELECT format('GRANT %s TO %s;', roleid::regrole, member::regrole) FROM pg_auth_members
+    WHERE member IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('scp_restricted'))
+        AND pg_get_userbyid(member) !~ '^scp(_|$)'
+        AND (roleid <> to_regrole('scp_restricted') OR member NOT IN (
+            SELECT refobjid FROM pg_shdepend JOIN pg_database ON pg_database.oid = dbid AND datname = current_database()))
+    ORDER BY 1";
 /// The settings with which `pg_dump` sets up its own session.
 const DUMP_SETTINGS: &str = "
     SET client_encoding = 'UTF8'; SET search_path = ''; SET DateStyle = ISO; SET IntervalStyle = postgres;
@@ -101,6 +110,9 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     writeln!(output, "{SETTING_COMMENT}COLLATE {collation}").map_err(io_failed)?;
     writeln!(output, "-- CREATE DATABASE `{}` COLLATE {collation};", target.login.database)
         .map_err(io_failed)?;
+    for grant in target.mariadb_grants()?.lines() {
+        writeln!(output, "{GRANT_COMMENT}{grant}").map_err(io_failed)?;
+    }
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
@@ -140,7 +152,7 @@ fn pg_dump(target: &Target, output: &File) -> Result<Command> {
 }
 
 fn export_postgres(target: &Target, output: &File) -> Result<()> {
-    match target.query(FORCED_TABLES)?.is_empty() {
+    match target.query(FORCED_TABLES)?.is_empty() && target.query(MEMBERSHIPS)?.is_empty() {
         true => target.run(pg_dump(target, output)?.arg("--format=custom")),
         false => export_as_sql(target, &database_definition(target, output)?, output),
     }
@@ -180,6 +192,7 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
         writeln!(output, "\\.").map_err(io_failed)?;
     }
     dump(&["--section=post-data"])?;
+    session.run(MEMBERSHIPS, &mut BufWriter::new(output))?;
     writeln!(output, "-- PostgreSQL database dump complete").map_err(io_failed)
 }
 

@@ -18,7 +18,7 @@ use scp_package::dump::{Engine, Report, postgres_program};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Dump, Login, Target,
+    DefaultOwner, Dump, Login, Target,
     send::{INCOMPLETE, Import, NOTHING},
 };
 use crate::{
@@ -57,8 +57,6 @@ pub enum Purpose {
     Import,
     /// The initial import by a push. If the database has tables, only the [recorded](super::record) dump is accepted, and changes nothing.
     Seed,
-    /// Like `Seed`, for a new binding that names no database user.
-    SeedWithoutRole,
     /// The dump is part of a project import. The database was created for it, and also gets the database
     /// settings that the dump records.
     Restore,
@@ -74,6 +72,10 @@ pub struct Load {
     /// Whether the database may be emptied: the operation created it, and no application is bound to it. Any
     /// other database may hold users' writes.
     pub is_disposable: bool,
+    /// An application that the dump's row security would not bind.
+    pub default_owner: Option<DefaultOwner>,
+    /// Whether an earlier job has ended with [`Outcome::needed_sort_order`].
+    pub has_requested_sort_order: bool,
 }
 
 /// What the logical database had before a successful import.
@@ -87,10 +89,27 @@ enum Loaded {
 }
 
 impl Load {
+    pub(super) fn new(dump: &Dump, purpose: Purpose, default_owner: Option<DefaultOwner>) -> Self {
+        Self {
+            dump: dump.clone(),
+            purpose,
+            attempt: None,
+            checkpoint: None,
+            is_disposable: false,
+            default_owner,
+            has_requested_sort_order: false,
+        }
+    }
+
     pub(crate) fn run(&self, target: &Target) -> Result<Outcome> {
         let (import, context) = (Import { load: self, target }, target.context);
         let report = import.check()?;
+        import.check_grants_are_kept(&report)?;
         import.check_role_is_stated(&report.roles)?;
+        if let Some(order) = import.needed_sort_order(&report.region)? {
+            return Ok(Outcome { needed_sort_order: Some(order), ..Outcome::default() });
+        }
+
         let loaded = match target.login.engine {
             Engine::Postgres => import.load_postgres(&report)?,
             Engine::MariaDb => import.load_mariadb(&report)?,
@@ -103,7 +122,7 @@ impl Load {
             for (note, times) in &report.notes {
                 context.say(&format!("  adapted: {note} ({})", count(*times, "time")));
             }
-            import.say_restricted(&report.roles);
+            import.say_restricted(&report);
         }
 
         if loaded == Loaded::IntoEmpty && self.purpose != Purpose::Restore {
@@ -231,6 +250,7 @@ impl Import<'_> {
             return self.check_is_recorded(report).map(|()| Loaded::Already);
         }
         self.announce();
+        self.restrict_accounts(&report.accounts).map_err(|error| error.because(NOTHING))?;
         if load.dump.replace_data {
             self.clear()?;
         }
@@ -264,6 +284,7 @@ impl Import<'_> {
 
     fn fill_mariadb(&self, first: &str, report: &Report) -> Result<()> {
         self.send_to_mariadb(first, report)?;
+        self.grant_privileges(&report.accounts)?;
         self.record_statement(report)?.map_or(Ok(()), |sql| self.target.query(&sql).map(drop))
     }
 

@@ -3,6 +3,7 @@
 mod definition;
 mod exact;
 mod export;
+mod grants;
 mod load;
 mod programs;
 mod record;
@@ -16,7 +17,10 @@ use scp_client::{
     client::collect,
     v1::{App, Database, DatabaseChange, DatabaseUser, ListQuery, Resource, ServiceState},
 };
-use scp_package::push::new_password;
+use scp_package::{
+    dump::Engine,
+    push::{is_default_user, new_password},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
@@ -26,6 +30,7 @@ pub use self::{
     load::{Load, Purpose, what_remains},
     programs::{Login, Target},
     region::DumpRegion,
+    roles::DefaultOwner,
 };
 use crate::{
     Error, Host, Result,
@@ -132,17 +137,54 @@ pub(crate) async fn import(request: &DumpImport, host: &dyn Host) -> Result<Outc
 
 pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dyn Host) -> Result<Outcome> {
     let login = into.resolve(host).await?;
-    let (attempt, checkpoint) = (host.attempt(), host.checkpoint(&login.checkpoint_name()));
-    let is_disposable = checkpoint.is_some() && host.has_created(&login.id) && {
-        let (client, query) =
-            (host.client().await?, ListQuery { project: login.project.clone(), ..Default::default() });
-        let apps: Vec<Resource<App>> = collect(query, |query| client.list_resources(query)).await?;
-        apps.iter().flat_map(|it| &it.spec.databases).all(|it| it.database.id != login.id)
-    };
-    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint, is_disposable };
-    let outcome = watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await?;
-    if purpose != Purpose::Restore {
-        region::adopt_time_zone(&login, &outcome.region, host).await?;
+    let may_gain_row_security =
+        purpose == Purpose::Import && login.engine == Engine::Postgres && !login.has_row_security;
+    let apps = if may_gain_row_security { apps_beside(&login, host).await? } else { Vec::new() };
+    let default_owner = apps.iter().find_map(|app| {
+        let mut bindings = app.spec.databases.iter();
+        let bound = bindings.find(|bound| bound.database.id == login.id && bound.schema == login.database)?;
+        let owner = DefaultOwner { app: app.name.clone(), user: bound.user.clone() };
+        is_default_user(&bound.user, &app.name).then_some(owner)
+    });
+    run_load(&login, Load::new(dump, purpose, default_owner), host).await
+}
+
+/// Imports the dump of a push.
+pub(crate) async fn seed(
+    into: &DatabaseLogin,
+    dump: &Dump,
+    default_owner: Option<DefaultOwner>,
+    host: &dyn Host,
+) -> Result<Outcome> {
+    run_load(&into.resolve(host).await?, Load::new(dump, Purpose::Seed, default_owner), host).await
+}
+
+/// The applications of the database's project.
+async fn apps_beside(login: &Login, host: &dyn Host) -> Result<Vec<Resource<App>>> {
+    let client = host.client().await?;
+    let query = ListQuery { project: login.project.clone(), ..Default::default() };
+    Ok(collect(query, |query| client.list_resources(query)).await?)
+}
+
+async fn run_load(login: &Login, mut load: Load, host: &dyn Host) -> Result<Outcome> {
+    load.attempt = host.attempt();
+    load.checkpoint = host.checkpoint(&login.checkpoint_name());
+    if load.checkpoint.is_some() && host.has_created(&login.id) {
+        let apps = apps_beside(login, host).await?;
+        load.is_disposable =
+            apps.iter().flat_map(|app| &app.spec.databases).all(|bound| bound.database.id != login.id);
+    }
+
+    let job = |load: &Load| Job::ImportDump(login.clone(), load.clone());
+    let mut outcome = watched(job(&load), login, &load.dump.file, host).await?;
+    if let Some(order) = outcome.needed_sort_order.take() {
+        region::request_sort_order(login, order, host).await?;
+        load.has_requested_sort_order = true;
+        outcome = watched(job(&load), login, &load.dump.file, host).await?;
+    }
+
+    if load.purpose != Purpose::Restore {
+        region::adopt_time_zone(login, &outcome.region, host).await?;
     }
     Ok(outcome)
 }

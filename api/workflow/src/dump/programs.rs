@@ -53,6 +53,12 @@ pub struct Login {
     /// Whether the owner has chosen the locale, which then overrides a dump's.
     #[serde(default)]
     pub is_locale_stated: bool,
+    /// See [`Database::keeps_grants`].
+    #[serde(default)]
+    pub keeps_grants: bool,
+    /// Whether the logical database is known to have row security and restricted roles.
+    #[serde(default)]
+    pub has_row_security: bool,
     pub user: String,
     /// If `None`, the program prompts for the password, or finds it in its environment.
     pub password: Option<String>,
@@ -61,11 +67,15 @@ pub struct Login {
 impl Login {
     pub fn new(request: &DatabaseLogin, found: &Resource<Database>) -> Self {
         let (Resource { id, name, spec, project, .. }, request) = (found.clone(), request.clone());
+        let is_database_stated = request.database.is_some();
+        let database = request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into());
         Self {
             project: project.map(|it| it.name),
             engine: if spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres },
-            is_database_stated: request.database.is_some(),
-            database: request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into()),
+            keeps_grants: spec.keeps_grants,
+            has_row_security: spec.row_security.contains_key(&database),
+            is_database_stated,
+            database,
             user: request.user.unwrap_or_else(|| spec.main(&name, &spec.users).into()),
             password: request.password,
             is_locale_stated: spec.locale.is_some(),

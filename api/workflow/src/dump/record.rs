@@ -51,7 +51,7 @@ impl Import<'_> {
         let login = self.target.login;
         let remedy = match self.load.purpose {
             Purpose::Restore => format!("delete it, and repeat the import: scpctl db delete {}", login.id),
-            Purpose::Import | Purpose::Seed | Purpose::SeedWithoutRole => {
+            Purpose::Import | Purpose::Seed => {
                 "to keep the present data, repeat the command without --import. To drop it and import the dump, add --replace-data".into()
             }
         };

@@ -1,11 +1,19 @@
 //! Gives an empty database the sort order, the time zone and the settings of its dump, unless its owner has chosen them.
 
 use scp_client::v1::{Database, DatabaseChange};
+use scp_model::database::locale::CODE_POINTS;
 use scp_package::dump::{Engine, Region, Report, SortOrder};
 use serde::{Deserialize, Serialize};
 
-use super::{Login, Purpose, send::Import};
+use super::{
+    Login, Purpose,
+    send::{Import, NOTHING},
+};
 use crate::{Host, Result};
+
+/// Query for the ICU locale of the logical database, which is empty for the order of code points. PostgreSQL 17 has renamed the column.
+const ICU_LOCALE: &str = "SELECT coalesce(to_jsonb(own) ->> 'datlocale', to_jsonb(own) ->> 'daticulocale')
+    FROM pg_database own WHERE datname = current_database()";
 
 /// What the dump says about the old server.
 #[derive(Default, Serialize, Deserialize)]
@@ -19,26 +27,61 @@ pub struct DumpRegion {
 }
 
 impl Import<'_> {
-    /// Sets the sort order of a logical database without contents.
-    pub(super) fn adopt_sort_order(&self, region: &Region) -> Result<()> {
-        let (target, login) = (self.target, self.target.login);
+    fn wanted_sort_order<'r>(&self, region: &'r Region) -> Option<&'r SortOrder> {
+        let login = self.target.login;
+        if login.is_locale_stated {
+            return None;
+        }
+
         // An exported project keeps its order, and never takes that of the importing city.
         let is_restore = self.load.purpose == Purpose::Restore;
         let unstated = (is_restore && login.engine == Engine::Postgres).then_some(&SortOrder::CodePoints);
-        let Some(order) = region.sort_order.as_ref().or(unstated).filter(|_| !login.is_locale_stated) else {
-            return Ok(());
+        region.sort_order.as_ref().or(unstated)
+    }
+
+    /// The locale that a logical database of PostgreSQL should have, if it has another.
+    fn missing_locale(&self, region: &Region) -> Result<Option<String>> {
+        let wanted = match (self.target.login.engine, self.wanted_sort_order(region)) {
+            (Engine::Postgres, Some(SortOrder::CodePoints)) => CODE_POINTS,
+            (Engine::Postgres, Some(SortOrder::Locale(tag))) => tag.as_str(),
+            (Engine::Postgres, Some(SortOrder::Collation(_)) | None) | (Engine::MariaDb, _) => {
+                return Ok(None);
+            }
         };
 
-        let statement = match order {
-            SortOrder::CodePoints => "SELECT pg_catalog.scp_set_locale(NULL)".to_owned(),
-            SortOrder::Locale(tag) => format!("SELECT pg_catalog.scp_set_locale('{tag}')"),
+        let present = self.target.query(ICU_LOCALE).map_err(|error| error.because(NOTHING))?;
+        let present = if present.is_empty() { CODE_POINTS } else { present.as_str() };
+        Ok((!present.eq_ignore_ascii_case(wanted)).then(|| wanted.to_owned()))
+    }
+
+    /// The locale with which the platform should recreate the logical database before the import. Its users cannot do that.
+    pub(super) fn needed_sort_order(&self, region: &Region) -> Result<Option<String>> {
+        if self.load.has_requested_sort_order || !self.target.login.keeps_grants {
+            return Ok(None);
+        }
+        let Some(locale) = self.missing_locale(region)? else { return Ok(None) };
+        Ok((!self.target.has_contents()?).then_some(locale))
+    }
+
+    /// Sets the collation of a logical database of MariaDB without contents. Warns if either engine keeps another sort order.
+    pub(super) fn adopt_sort_order(&self, region: &Region) -> Result<()> {
+        let target = self.target;
+        let login = target.login;
+        let is_adopted = match self.wanted_sort_order(region) {
+            None => true,
+            Some(SortOrder::CodePoints | SortOrder::Locale(_)) => self.missing_locale(region)?.is_none(),
             // Clients of a database with another character set rely on that set.
-            SortOrder::Collation(_) if target.query("SELECT @@character_set_database")? != "utf8mb4" => {
-                return Ok(());
+            Some(SortOrder::Collation(_))
+                if target.query("SELECT @@character_set_database")? != "utf8mb4" =>
+            {
+                true
             }
-            SortOrder::Collation(name) => format!("ALTER DATABASE `{}` COLLATE {name}", login.database),
+            Some(SortOrder::Collation(name)) => {
+                target.attempt(&format!("ALTER DATABASE `{}` COLLATE {name}", login.database))?
+            }
         };
-        if !target.attempt(&statement)? {
+
+        if !is_adopted {
             target.context.say(&format!(
                 "warning: {} cannot take the dump's sort order, and keeps its own",
                 login.title()
@@ -73,6 +116,18 @@ impl Import<'_> {
             && self.target.databases_with_contents()?.iter().all(is_this);
         Ok(DumpRegion { time_zone: region.time_zone.clone(), locale, is_only_contents })
     }
+}
+
+/// Has the primary recreate an empty logical database with this locale. The request is then withdrawn, so that it applies only once.
+pub(super) async fn request_sort_order(login: &Login, locale: String, host: &dyn Host) -> Result<()> {
+    let client = host.client().await?;
+    for order in [Some(locale), None] {
+        let sort_orders = [(login.database.clone(), order)].into();
+        let change = DatabaseChange { sort_orders, ..DatabaseChange::default() };
+        client.change_resource::<Database>(&login.id, None, &change).await?;
+        crate::wait::database(host, client, &login.id).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn adopt_time_zone(login: &Login, region: &DumpRegion, host: &dyn Host) -> Result<()> {

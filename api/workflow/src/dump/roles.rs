@@ -1,10 +1,35 @@
 //! Creates the restricted roles of a PostgreSQL dump, through a routine that the platform has installed in the database.
 
 use data_encoding::HEXLOWER;
-use scp_package::dump::{Membership, Roles};
+use scp_package::dump::{Engine, Membership, Report, Roles};
+use serde::{Deserialize, Serialize};
 
-use super::{Purpose, send::Import};
+use super::{
+    Purpose,
+    send::{Import, NOTHING},
+};
 use crate::{Error, Exit, Result};
+
+/// An application whose database user acts as the tables' owner, because nobody has stated its role.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct DefaultOwner {
+    pub app: String,
+    pub user: String,
+}
+
+impl DefaultOwner {
+    /// The refusal of a push or a binding. `subject` has policies that bind the roles `restricted`.
+    pub(crate) fn refusal(&self, subject: &str, restricted: &[&str]) -> Error {
+        let roles =
+            if restricted.is_empty() { "its restricted roles".to_owned() } else { restricted.join(", ") };
+        let Self { app, user } = self;
+        Error::new(Exit::Refused, "wrong_state", format!("{subject} has row security, and the application {app} has no role"))
+            .because(format!("the policies bind {roles}, but not the owner of the tables"))
+            .remedy(format!(
+                "add --db-user with the role that the application had on the old server, or for the owner's rights: --db-user {user}"
+            ))
+    }
+}
 
 /// An SQL expression for any name, whatever the session's encoding and quoting rules are.
 fn name(role: &str) -> String {
@@ -22,31 +47,64 @@ pub(super) fn creation(roles: &Roles) -> String {
     let calls = creations
         .chain(memberships)
         .map(|arguments| format!("SELECT pg_catalog.scp_restrict_role({arguments});"));
-    calls.collect()
-}
-
-fn listed(roles: &Roles) -> Option<String> {
-    let restricted = Vec::from_iter(roles.restricted());
-    (!restricted.is_empty()).then(|| restricted.join(", "))
+    let defaults = roles.privileges_on_all_tables().into_iter().map(|(role, privileges)| {
+        format!(
+            "DO $$BEGIN EXECUTE pg_catalog.format('ALTER DEFAULT PRIVILEGES GRANT {privileges} ON TABLES TO %1$I; \
+             ALTER DEFAULT PRIVILEGES GRANT {} ON SEQUENCES TO %1$I; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO %1$I', {}); END$$;",
+            if privileges == "SELECT" { "SELECT" } else { "UPDATE" },
+            name(role)
+        )
+    });
+    calls.chain(defaults).collect()
 }
 
 impl Import<'_> {
-    /// Refuses to let an application act as the tables' owner by default, if row security may have been meant for it.
-    pub(super) fn check_role_is_stated(&self, roles: &Roles) -> Result<()> {
-        let is_open = self.load.purpose == Purpose::SeedWithoutRole && roles.has_row_security;
-        let Some(restricted) = listed(roles).filter(|_| is_open) else { return Ok(()) };
-        Err(Error::new(Exit::Refused, "wrong_state", format!("{} has row security, and the application has no role", self.shown()))
-            .because(format!("the policies bind {restricted}, but not the owner of the tables"))
+    /// Refuses a dump with restricted users while a server of release 0.4 could be the primary. It would make them owners.
+    pub(super) fn check_grants_are_kept(&self, report: &Report) -> Result<()> {
+        let restricted = report.restricted();
+        if restricted.is_empty() || self.target.login.keeps_grants {
+            return Ok(());
+        }
+
+        let what = format!("{} has grants for {}", self.shown(), restricted.join(", "));
+        let without = match self.target.login.engine {
+            Engine::Postgres => "with pg_dump --no-owner --no-privileges",
+            Engine::MariaDb => "of only this database",
+        };
+        Err(Error::new(Exit::Refused, "wrong_state", what)
+            .because("grants need release 0.5 on all servers")
+            .because(NOTHING)
             .remedy(format!(
-                "add --db-user with the role that the application had on the old server, or for the owner's rights: --db-user {}",
-                self.target.login.user
+                "if all users may do everything, make the dump {without}. Otherwise finish the upgrade first: scpctl status"
             )))
     }
 
-    pub(super) fn say_restricted(&self, roles: &Roles) {
-        if let Some(restricted) = listed(roles) {
+    /// Refuses to let an application act as the tables' owner by default, if row security may have been meant for it.
+    pub(super) fn check_role_is_stated(&self, roles: &Roles) -> Result<()> {
+        let Some(owner) = &self.load.default_owner else { return Ok(()) };
+        let restricted = Vec::from_iter(roles.restricted());
+        if !roles.has_row_security || restricted.is_empty() {
+            return Ok(());
+        }
+
+        let refusal = owner.refusal(self.shown(), &restricted);
+        if self.load.purpose != Purpose::Import {
+            return Err(refusal);
+        }
+        let login = self.target.login;
+        Err(refusal.because(NOTHING).remedy(format!(
+            "name the role that the application had on the old server, even if that is the owner, and import again: \
+             scpctl app bind {} {} --db-user ROLE",
+            owner.app, login.name
+        )))
+    }
+
+    pub(super) fn say_restricted(&self, report: &Report) {
+        let restricted = report.restricted();
+        if !restricted.is_empty() {
             self.target.context.say(&format!(
-                "Users of these names have only the dump's grants: {restricted}. To let one log in: scpctl db user add {} USER",
+                "Users of these names have only the dump's grants: {}. To let one log in: scpctl db user add {} USER",
+                restricted.join(", "),
                 self.target.login.name
             ));
         }

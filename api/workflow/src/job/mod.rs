@@ -41,6 +41,8 @@ pub struct Outcome {
     pub refused_settings: Vec<String>,
     /// The time zone and the locale of an imported dump.
     pub region: dump::DumpRegion,
+    /// The job has imported nothing, because the logical database should get this sort order first.
+    pub needed_sort_order: Option<String>,
 }
 
 pub trait Input: Read + Seek + Send {}

@@ -1,5 +1,8 @@
 //! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
 
+/// PostgreSQL's name for the order of code points.
+pub const CODE_POINTS: &str = "C";
+
 /// Maps the language part of a MariaDB collation name to the languages that use it. `unicode_520` sorts by
 /// Unicode's default rules. All except `croatian` also exist in MySQL, so that MySQL can import the dumps.
 const LANGUAGES: &[(&str, &[&str])] = &[

@@ -1,9 +1,11 @@
 //! A database's member as the state records it, and the health that it reports.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::{Position, upgrade::UpgradeReport};
-use crate::{Digest, Epoch, Since, Timestamp};
+use crate::{Digest, Epoch, Name, Since, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
@@ -92,7 +94,16 @@ pub struct MemberHealth {
     /// but also a restored disk snapshot, so its log may lack commits that it had acknowledged.
     #[serde(default, with = "Since::<4>")]
     pub is_unverified: bool,
+    /// Whether the primary has unlogged tables that are not converted yet. No switchover starts meanwhile.
+    #[serde(default, with = "Since::<5>")]
+    pub has_unlogged_tables: bool,
+    /// What the primary found when it last applied the database's spec.
+    #[serde(default, with = "Since::<5>")]
+    pub row_security: RowSecurity,
 }
+
+/// The logical databases that have row security and restricted roles, each with some of those roles.
+pub type RowSecurity = BTreeMap<Name, BTreeSet<Name>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberPhase {

@@ -252,6 +252,7 @@ catalogue! {
     no_upgrade_to_revert() = "there is no upgrade to revert";
     revert_backups_expired() = "the backups from before the upgrade have expired";
     primary_is_upgrading() = "its primary is being upgraded";
+    primary_has_unlogged_tables() = "its primary has unlogged tables, which a switchover would empty";
     upgrade_cancelled() = "it was cancelled";
     upgrade_engine_failed(error) = "{error}";
     upgrade_database_deleted() = "the database was deleted";

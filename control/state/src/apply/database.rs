@@ -139,6 +139,9 @@ impl Effect for ReplacePrimary {
         if self.is_planned && status.is_converting() {
             return Err(message::primary_is_upgrading().stale());
         }
+        if self.is_planned && status.has_unlogged_tables() {
+            return Err(message::primary_has_unlogged_tables().stale());
+        }
         if self.is_planned && !is_up(&primary) {
             return Err(stale("the primary's node is down"));
         }

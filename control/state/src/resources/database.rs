@@ -130,7 +130,8 @@ fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) 
 fn settings_fit(asked: &Database) -> Result<(), Rejection> {
     const BYTES_MAX: usize = 4 << 10;
     let settings = asked.settings.iter().map(|(name, value)| name.len() + value.len());
-    match settings.chain(asked.locale.iter().map(String::len)).sum::<usize>() > BYTES_MAX {
+    let orders = asked.sort_orders.iter().map(|(schema, order)| schema.as_str().len() + order.len());
+    match settings.chain(orders).chain(asked.locale.iter().map(String::len)).sum::<usize>() > BYTES_MAX {
         true => Err(invalid("settings", format!("have more than {BYTES_MAX} bytes"))),
         false => Ok(()),
     }

@@ -1,4 +1,8 @@
-//! MariaDB users and their grants: all privileges on each requested database.
+//! MariaDB users and their grants.
+//!
+//! A user is an owner, with all privileges on each requested database, unless a dump has restricted the account of its name. That
+//! account has the role [`RESTRICTED`], and outlasts the user. Imports and exports call the [`PROCEDURES`], so grants are part of the
+//! data, and follow it through failovers and restores.
 
 use std::{collections::BTreeSet, io};
 
@@ -12,6 +16,23 @@ use super::{
     client::{Client, column, quoted, quoted_name},
 };
 use crate::engine::ADMIN;
+
+/// A role without privileges, which marks the accounts that have only a dump's grants.
+const RESTRICTED: &str = "scp_restricted";
+/// The procedures in the database `mysql` that owners may call.
+const PROCEDURES: [(&str, &str); 4] = [
+    ("scp_check_grantor", include_str!("grants/check.sql")),
+    ("scp_grant", include_str!("grants/grant.sql")),
+    ("scp_restrict_user", include_str!("grants/restrict.sql")),
+    ("scp_show_grants", include_str!("grants/show.sql")),
+];
+
+/// What a write would do now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Commits {
+    Complete,
+    WaitForReplica,
+}
 
 /// Escapes a database name for `GRANT`, which treats it as a pattern.
 fn pattern(name: &str) -> String {
@@ -32,11 +53,40 @@ async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>>
         .collect())
 }
 
+/// The statements that install what is missing of the role and the procedures.
+async fn installation(client: &Client) -> io::Result<Vec<String>> {
+    let installed = "SELECT name FROM mysql.proc WHERE db = 'mysql'; SELECT User AS name FROM mysql.global_priv WHERE Host = ''";
+    let installed = names(client, installed).await?;
+
+    let role = format!("CREATE ROLE {RESTRICTED}");
+    let objects = [(RESTRICTED, role.as_str())].into_iter().chain(PROCEDURES);
+    Ok(objects.filter(|(name, _)| !installed.contains(*name)).map(|(_, sql)| sql.to_owned()).collect())
+}
+
+/// The statements that lock the removed users out. `known` has the name and the JSON of each account.
+///
+/// A removed user keeps its account, with a password that never matches, because views, triggers, routines and events run as the
+/// account that defined them.
+fn removals(known: &[(&str, &str)], asked: &EnsureMember) -> Vec<String> {
+    let is_removed = |name: &str| !asked.users.keys().any(|user| user.as_str() == name);
+    let mut statements = Vec::new();
+    for (name, _) in
+        known.iter().filter(|(name, account)| is_removed(name) && !verifiers_in(account).is_empty())
+    {
+        let name = quoted(name);
+        statements
+            .push(format!("ALTER USER {name}@'%' IDENTIFIED VIA mysql_native_password USING 'invalid'"));
+        statements.push(format!("KILL USER {name}"));
+    }
+    statements
+}
+
 /// Ensures that the requested users and databases exist. It writes only what differs, because writes wait for
 /// replicas.
-pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<()> {
+pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commits) -> io::Result<()> {
     let EnsureMember { users, schemas, extensions, .. } = asked;
     let mut changes = Vec::new();
+    let mut for_dumps = installation(client).await?;
     let there = names(client, "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA").await?;
     let new = schemas.iter().filter(|schema| !there.contains(schema.as_str()));
     let collation = asked.locale.as_deref().and_then(locale::mariadb_collation);
@@ -51,6 +101,8 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
     let read_routines =
         names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;
+    let restricted = format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{RESTRICTED}'");
+    let restricted = names(client, &restricted).await?;
     for (user, stored) in users {
         let name = quoted(user.as_str());
         let methods = verifiers(stored).map(|it| format!("mysql_native_password USING {}", quoted(it)));
@@ -59,6 +111,12 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             Some((_, account)) if verifiers_in(account) == verifiers(stored).collect() => {}
             Some(_) => changes.push(format!("ALTER {account}")),
             None => changes.push(format!("CREATE {account}")),
+        }
+        if restricted.contains(user.as_str()) {
+            continue;
+        }
+        if !granted.contains(&format!("{user} mysql")) {
+            for_dumps.push(format!("GRANT EXECUTE ON mysql.* TO {name}@'%'"));
         }
         // Without this grant, a user cannot dump routines that another user defined.
         if !read_routines.contains(user.as_str()) {
@@ -70,17 +128,10 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             }
         }
     }
-    // Keep a removed user's account, with a password that never matches, because views, triggers, routines
-    // and events run as the account that defined them.
-    let is_removed = |name: &str| !users.keys().any(|user| user.as_str() == name);
-    for (gone, _) in
-        known.iter().filter(|(name, account)| is_removed(name) && !verifiers_in(account).is_empty())
-    {
-        changes.push(format!(
-            "ALTER USER {}@'%' IDENTIFIED VIA mysql_native_password USING 'invalid'",
-            quoted(gone)
-        ));
-        changes.push(format!("KILL USER {}", quoted(gone)));
+    changes.extend(removals(&known, asked));
+    // What only dumps need must not delay the promotion of a database from release 0.4, whose replicas connect afterwards.
+    if commits == Commits::Complete || !changes.is_empty() {
+        changes.extend(for_dumps);
     }
     if !changes.is_empty() {
         client.replicated().ask(&changes).await?;

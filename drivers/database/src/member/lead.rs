@@ -84,7 +84,9 @@ impl Member {
         });
         let unsettled =
             self.warning.clone().or_else(|| self.tuning.error.clone().or(self.disk.error.clone()));
-        let warning = self.watch_disk(engine, order).await?.or(unsettled).or(late).or(updated);
+        let unlogged = engine.unlogged_table(order);
+        self.has_unlogged_tables = unlogged.is_some();
+        let warning = self.watch_disk(engine, order).await?.or(unsettled).or(unlogged).or(late).or(updated);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
@@ -125,6 +127,7 @@ impl Member {
             return Ok(());
         }
         self.held_since = None;
+        self.is_engine_settled = false;
         self.place.admit("write", true)
     }
 

@@ -21,37 +21,6 @@ CREATE EVENT TRIGGER scp_keep_tables_logged ON ddl_command_end
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_keep_tables_logged();
 ALTER EXTENSION plpgsql ADD EVENT TRIGGER scp_keep_tables_logged;
 
--- Gives an empty database another ICU locale, or with NULL the order of code points. PostgreSQL has no statement for that, because
--- it would invalidate indexes, and sessions keep the locale that they started with.
-CREATE FUNCTION pg_catalog.scp_set_locale(icu_locale text) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    locale_column name := CASE WHEN current_setting('server_version_num')::int < 170000 THEN 'daticulocale' ELSE 'datlocale' END;
-    present text;
-BEGIN
-    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') THEN
-        RAISE insufficient_privilege;
-    END IF;
-    IF icu_locale !~ '^[A-Za-z0-9-]{2,64}$' THEN
-        RAISE invalid_parameter_value;
-    END IF;
-    EXECUTE format('SELECT %I FROM pg_database WHERE datname = current_database()', locale_column) INTO present;
-    IF present IS NOT DISTINCT FROM icu_locale THEN
-        RETURN;
-    END IF;
-    IF EXISTS (SELECT FROM pg_index WHERE '"default"'::regcollation = ANY (indcollation::oid[]) AND pg_relation_size(indrelid) > 0) THEN
-        RAISE 'the database has indexes that depend on its locale';
-    END IF;
-
-    EXECUTE format('UPDATE pg_database SET datlocprovider = $1, %I = $2 WHERE datname = current_database()', locale_column)
-        USING CASE WHEN icu_locale IS NULL THEN 'c' ELSE 'i' END::"char", icu_locale;
-    UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid) WHERE datname = current_database();
-    PERFORM pg_terminate_backend(pid) FROM pg_stat_activity
-        WHERE datname = current_database() AND usename <> current_user AND pid <> pg_backend_pid();
-END $$;
-
-ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_set_locale(text);
-
 -- Makes sure that a role exists and has only the privileges that it is granted. It cannot log in until a user of its name is added.
 -- The calling user, and the first user, who is named after a database, stay owners.
 CREATE FUNCTION pg_catalog.scp_restrict_role(role_name name, member_of name DEFAULT NULL) RETURNS void

@@ -219,6 +219,8 @@ impl Served for Database {
             locale: self.locale.clone(),
             default_locale: self.defaults.locale.clone(),
             default_time_zone: self.defaults.time_zone.clone(),
+            keeps_grants: state.level >= Level::FIFTH,
+            row_security: users::row_security(&status),
             settings: self.settings.clone(),
             encryption: encryption::of_database(state, resource.id, self),
             public: self.outside.as_ref().and_then(|outside| {
@@ -254,6 +256,7 @@ impl Served for Database {
         if let Some(database) = &body.database {
             changed.schemas.insert(invalid.take("database", name(database))?);
         }
+        settings::change_sort_orders(&mut changed, body, invalid);
         if let Some(extension) = &body.extension {
             if self.engine == Engine::Mysql {
                 let none = "MariaDB has none; what it can do is there for all its users".to_owned();
@@ -347,6 +350,7 @@ impl Made for Database {
             former_versions: Vec::new(),
             restored_at: Timestamp(0),
             main_schema: None,
+            sort_orders: Default::default(),
             kept_moments: BTreeSet::new(),
             defaults: settings::defaults(look.state, engine, source),
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
@@ -457,6 +461,10 @@ pub(crate) async fn switchover(
         return Err(
             Problem::new(Code::WrongState, why).remedy(format!("Repeat it: scpctl db switchover {id}"))
         );
+    }
+    if status.is_some_and(DatabaseStatus::has_unlogged_tables) {
+        return Err(Problem::new(Code::WrongState, message::primary_has_unlogged_tables().english())
+            .remedy(format!("See what their conversion waits for: scpctl db show {id}")));
     }
     let basis = status.map_or(0, |status| status.revision);
     call.commit(Command::ReplacePrimary(ReplacePrimary { database: id, is_planned: true, basis })).await?;

@@ -11,7 +11,7 @@ pub struct BindOptions {
     /// The database within it, which is created if necessary; for a name that is hard-coded in the package
     #[arg(long, value_name = "NAME")]
     pub db_name: Option<String>,
-    /// Name of the application's database user; a role of a PostgreSQL dump has only its grants [default: APP-app]
+    /// Name of the application's database user; a user or role of a dump has only its grants [default: APP-app]
     #[arg(long, value_name = "USER")]
     pub db_user: Option<String>,
     /// Let every user, password and database name reach the live data, and not only those that the application states

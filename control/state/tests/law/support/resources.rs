@@ -212,6 +212,11 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         from: versions::fetched(world, line).map(|files| files.source()),
         locale: line.setting("locale").map(str::to_owned),
         defaults: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
+        sort_orders: line
+            .setting("order")
+            .map(|order| (words::name("main"), order.into()))
+            .into_iter()
+            .collect(),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
         kept_moments: line.number("kept").map(scp_model::Timestamp).into_iter().collect(),

@@ -59,6 +59,11 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             is_encrypted,
             is_outdated,
             is_unverified: line.setting("unverified").is_some(),
+            has_unlogged_tables: line.setting("unlogged").is_some(),
+            row_security: list(line, "secured")
+                .into_iter()
+                .map(|role| (super::words::name("main"), [super::words::name(role)].into()))
+                .collect(),
             refused_root: line.setting("refused").map(|_| apps::content(line).digest),
             upgrade,
             ..MemberHealth::default()

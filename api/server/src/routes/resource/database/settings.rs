@@ -60,6 +60,27 @@ pub(super) fn change(
     check_memory(database, invalid);
 }
 
+pub(super) fn change_sort_orders(database: &mut Database, body: &v1::DatabaseChange, invalid: &mut Invalid) {
+    const FIELD: &str = "sort_orders";
+    let is_tag = |text: &str| {
+        (1..=64).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+
+    for (name, order) in &body.sort_orders {
+        let schema = database.schemas.iter().find(|schema| schema.as_str() == name).cloned();
+        let schema = schema.ok_or_else(|| format!("the database has no {name:.64}"));
+        let Some(schema) = invalid.take(FIELD, schema) else { continue };
+        let Some(order) = order else {
+            database.sort_orders.remove(&schema);
+            continue;
+        };
+
+        invalid.check(database.engine == Engine::Postgres, FIELD, "are for PostgreSQL only");
+        invalid.check(is_tag(order), FIELD, "takes a locale such as pt-PT, or C");
+        database.sort_orders.insert(schema, order.clone());
+    }
+}
+
 fn find(database: &Database, name: &str) -> Result<&'static Setting, String> {
     settings::find(database.engine, name).ok_or_else(|| {
         let all: Vec<&str> = settings::all(database.engine).iter().map(|setting| setting.name).collect();

@@ -1,13 +1,13 @@
 //! Database users and their passwords. Plaintext passwords are never stored.
 
-use std::num::NonZeroU32;
+use std::{collections::BTreeMap, num::NonZeroU32};
 
 use data_encoding::{BASE64, HEXUPPER};
 use ring::{digest, hmac, pbkdf2};
 use scp_model::{
     Kind, Name, ResourceId,
     app::Binding,
-    database::{Database, Engine, verifiers},
+    database::{Database, DatabaseStatus, Engine, verifiers},
 };
 use scp_state::State;
 use sha1::{Digest as _, Sha1};
@@ -56,6 +56,13 @@ fn scram(password: &str, salt: &[u8]) -> String {
 pub(super) fn rotating(database: &Database) -> Vec<String> {
     let users = database.users.iter().filter(|(_, stored)| verifiers(stored).count() > 1);
     users.map(|(user, _)| user.to_string()).collect()
+}
+
+/// The restricted roles of each logical database that has row security.
+pub(super) fn row_security(status: &DatabaseStatus) -> BTreeMap<String, Vec<String>> {
+    let primary = status.primary.and_then(|node| status.members.get(&node));
+    let secured = primary.into_iter().flat_map(|member| &member.health.row_security);
+    secured.map(|(schema, roles)| (schema.to_string(), roles.iter().map(Name::to_string).collect())).collect()
 }
 
 pub(super) fn change(

@@ -1,0 +1,24 @@
+-- A database, and its server's users as `mariadb-dump --system=users` writes them.
+CREATE USER `reader`@`10.%` IDENTIFIED BY PASSWORD '*B69027D44F6E5EDC07F1AEAD1477967B16F28227';
+SELECT COALESCE(CURRENT_ROLE(),'NONE') into @current_role;
+CREATE ROLE IF NOT EXISTS mariadb_dump_import_role;
+GRANT mariadb_dump_import_role TO CURRENT_USER();
+SET ROLE mariadb_dump_import_role;
+/*M!100005 CREATE ROLE 'entry' WITH ADMIN mariadb_dump_import_role */;
+GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION;
+GRANT PROXY ON ``@`%` TO `root`@`localhost` WITH GRANT OPTION;
+GRANT ALL PRIVILEGES ON `old\_town`.* TO `site`@`localhost`;
+GRANT FILE ON *.* TO `reader`@`10.%`;
+GRANT SELECT ON `old\_town`.* TO `reader`@`10.%`;
+GRANT EXECUTE ON FUNCTION `old_town`.`twice` TO `reader`@`10.%`;
+GRANT `entry` TO `desk`@`%`;
+/*M!100005 SET DEFAULT ROLE 'entry' FOR 'desk'@'%' */;
+GRANT SELECT (`name`), INSERT (`name`) ON `old_town`.`resident` TO `entry`;
+GRANT SELECT ON `old_town`.`dropped` TO `entry`;
+SET ROLE NONE;
+DROP ROLE mariadb_dump_import_role;
+/*M!100203 EXECUTE IMMEDIATE CONCAT('SET ROLE ', @current_role) */;
+USE `old_town`;
+CREATE TABLE resident (name text, tax int);
+INSERT INTO resident VALUES ('Ana', 100);
+CREATE FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n;

@@ -18,7 +18,7 @@
 //! - That has happened all the same: the disk stays readable, and its files are no longer [settled](is_settled).
 //! - A disk or its key is damaged: [`EncryptedFiles::open`] says how to set it aside. Its images are then fetched again.
 //!
-//! All functions block. See [decision 69](../../../../docs/decisions/0069-uploads-are-on-encrypted-disks.md).
+//! All functions block. See [decision 70](../../../../docs/decisions/0070-uploads-are-on-encrypted-disks.md).
 
 mod disk;
 

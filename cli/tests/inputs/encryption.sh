@@ -1,4 +1,4 @@
-# For encryption.txt and encryption-city.txt.
+# For encryption.txt, encrypted-images.txt and encryption-city.txt.
 
 recovery_code() { awk '$1 == "recovery" && $2 == "code" { print $3 }'; }
 encryption() { scpctl encryption show --output json; }
@@ -25,6 +25,17 @@ add_citizen() { sql "$1" "CREATE TABLE IF NOT EXISTS t (name text); INSERT INTO 
 # anywhere TEXT: whether a file of this server's platform has that text.
 anywhere() { grep -rqF "$1" /var/lib/scp; }
 nowhere() { ! anywhere "$@"; }
+# in_encrypted_images TEXT: whether a private image on this server has that text, or a removed one that is not overwritten yet.
+in_encrypted_images() { grep -rqsF "$1" /run/scp/encrypted; }
+in_no_image() { nowhere "$1" && ! in_encrypted_images "$1"; }
+# Ends scpd, and does to the encrypted images and their readers what a reboot does.
+lock_images() {
+    kill_scpd /var/lib/scp
+    for it in $(virsh list --name); do virsh destroy "$it"; done
+    for it in /run/scp/volumes/*/{head,copy}.pid; do signal KILL "$it"; done 2>/dev/null
+    for it in /run/scp/encrypted/*; do eventually umount "$it" || return; done
+    rm -r /run/scp/encrypted /run/scp/volumes/*-*
+}
 exports() { rm -f exported.raw && scpctl volume export "$1" exported.raw && cmp exported.raw "$2"; }
 
 # stored_data VOLUME: a digest of the first MiB of this server's replica, whose data starts at 65 MiB.

@@ -324,6 +324,11 @@ fn the_recovery_code_unlocks_a_server_without_its_share_and_a_restored_city() {
 }
 
 #[test]
+fn private_images_are_converted_in_use_and_outlast_a_new_code_and_a_locked_server() {
+    play(&Options { count: 1, libvirt: true }, &["encrypted-images"]);
+}
+
+#[test]
 fn two_servers_of_three_unlock_each_other_and_one_does_not() {
     play(&Options { count: if is_slow() { 4 } else { 3 }, libvirt: true }, &["encryption-city"]);
 }

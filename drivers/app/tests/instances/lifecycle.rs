@@ -1,8 +1,11 @@
 //! Tasks, crashes, limits and logs, whatever the runtime.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, os::fd::AsRawFd, time::Duration};
 
-use rustix::process::{Signal, kill_process};
+use rustix::{
+    fs::{Mode, OFlags},
+    process::{Signal, kill_process},
+};
 use scp_app::{Instances, Limits};
 use scp_model::app::{
     HealthKind, Runtime,
@@ -17,6 +20,8 @@ crate::tests!(
     a_start_that_fails_names_its_cause,
     a_crashed_or_silent_process_is_restarted_and_an_error_page_is_not,
     logs_are_masked_merged_and_bounded,
+    a_package_and_what_its_instance_writes_reach_no_disk_in_plain_text,
+    a_package_that_the_last_release_has_unpacked_is_overwritten,
     retain_deletes_only_what_is_neither_named_nor_used;
     nightly: a_hung_supervisor_is_replaced, load_follows_the_cpu_time,
     a_live_release_waits_for_its_database_without_a_restart,
@@ -240,6 +245,38 @@ async fn logs_are_masked_merged_and_bounded() {
     let newest = node.driver.logs(node.app, 0, 1 << 14);
     assert!(newest.iter().any(|line| line.text.contains("[scp] dropped")));
     assert!(newest.last().unwrap().text.contains("exited"), "{:?}", newest.last());
+}
+
+async fn a_package_and_what_its_instance_writes_reach_no_disk_in_plain_text() {
+    let node = Node::new();
+    let app = node.app(Runtime::Static, &[("passport.pdf", "Maria-da-Silva")]);
+    let task = node.task(&app, "tr M W <passport.pdf | tee /tmp/copy >copy && echo copied && sleep 600");
+    node.ensure(&task).await;
+    node.logged(&task, "copied").await;
+
+    // The name `lost+found` is not encrypted, and shows that the search reads the disks.
+    let search = "for disk in run/apps/archives/* run/apps/instances/*/disk; do
+            sync -f $disk
+            e2image -Qaf $(findmnt -nvo SOURCE -M $disk | tail -n 1) blocks 2>/dev/null
+            grep -aoF -e aria-da-Silva -e passport.pdf -e lost+found blocks | sort -u
+        done
+        grep -rlF aria-da-Silva data || true";
+    assert_eq!(sh(node.dir.path(), search), "lost+found\nlost+found");
+}
+
+async fn a_package_that_the_last_release_has_unpacked_is_overwritten() {
+    let node = Node::new();
+    let app = node.app(Runtime::Static, &[]);
+    let tree = node.config.data.join(format!("unpacked/{}.1610678272/tree", app.order.code));
+    fs::create_dir_all(&tree).unwrap();
+    fs::write(tree.join("passport.pdf"), "Maria").unwrap();
+    // This handle retains the file's blocks, and does not count as a reader.
+    let blocks = rustix::fs::open(tree.join("passport.pdf"), OFlags::PATH, Mode::empty()).unwrap();
+
+    node.driver.retain(&BTreeSet::new(), &[app.order.code].into()).unwrap();
+    node.driver.shredder().sweep().unwrap();
+    assert_eq!(fs::read(format!("/proc/self/fd/{}", blocks.as_raw_fd())).unwrap(), [0; 5]);
+    assert_eq!(sh(&node.config.data, "find . -type f"), "");
 }
 
 async fn retain_deletes_only_what_is_neither_named_nor_used() {

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::{Digest, ImageId};
+use scp_model::Digest;
 
 use super::{
     Images, ScrubReport,

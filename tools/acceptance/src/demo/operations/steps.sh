@@ -86,7 +86,9 @@ inventory() {
     (unset SCP_PROJECT && json where) | jq -r '.holdings[] | select(.project or .kind == "image_copy") | "holding \(.kind) \(.name)"
         | select(test("^holding (database_\\w+ ledger|(vm|volume_copy) registry)$") | not)'
     # Files come and go during these searches. The search by size also finds an upload that is encrypted or compressed.
-    find ../n?/var/lib/scp -name '.reader-*' -o -path '*/images/*' -type f -size +1M || true
+    for anchor in ../n?/anchor; do
+        find "/proc/$(cut -d' ' -f1 "$anchor")"/root/{var/lib/scp/images,run/scp/encrypted} -type f -size +1M ! -name '*.disk' -printf '%P\n' 2>/dev/null || true
+    done
     grep -rlF --devices=skip --exclude=disk.img --exclude=disk.raw "$MARKER" ../n?/var/lib/scp || true
 }
 leftovers() {

@@ -38,6 +38,8 @@ NEAR = 512
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 # The resource in the name of a key that belongs to a whole project.
 OF_PROJECT = uuid.UUID("5ec2e750f7e0c17a9b3d41d68f0277c1")
+# The project whose key encrypts what belongs to the whole city.
+CITY_KEY = str(OF_PROJECT)
 ZSTD = b"\x28\xb5\x2f\xfd"
 
 
@@ -81,7 +83,7 @@ class Keys:
         files = (file for it in request["servers"] for file in Path(it["disks"], "var/lib/scp/raft").glob("s*"))
         self.logs = [b"".join(data for _, data in extents(file)) for file in files if file.is_file()]
         wrappers = [hashlib.sha256(b"scp wrap" + secret).digest() for secret in city_secrets(request["servers"])]
-        for project in set(request["projects"]) - set(self.known["projects"]):
+        for project in {CITY_KEY, *request["projects"]} - set(self.known["projects"]):
             candidates = itertools.product(self.near(project, 60), wrappers)
             keys = (opened(wrapper, it[:12], it[12:], f"project {project}") for it, wrapper in candidates)
             if key := next(filter(None, keys), None):
@@ -161,8 +163,16 @@ def replica(path, header, keys):
         yield bytes(plain)
 
 
-def member_disk(path, keys):
-    """The files of a database's member, from a copy of its disk. A copy that was torn by a write is made again."""
+def disk_keys(path, keys):
+    """The keys that may open a database member's disk, or a disk with private images."""
+    if path.suffix != ".disk":
+        return keys.derived(b"database", path)
+    wrapped = path.with_suffix(".key").read_bytes()
+    return filter(None, (opened(key[:32], wrapped[:12], wrapped[12:], "") for key in keys.derived(b"wrapping", path)))
+
+
+def encrypted_disk(path, keys):
+    """The files of an encrypted disk, from a copy of it. A copy that was torn by a write is made again."""
     with tempfile.TemporaryDirectory(dir=keys.notebook.parent) as work:
         copy, root = Path(work, "copy"), Path(work, "root")
         root.mkdir()
@@ -174,12 +184,13 @@ def member_disk(path, keys):
         else:
             raise Unreadable
         try:
-            added = [run("xfs_io", "-c", "add_enckey", root, input=key).stdout for key in keys.derived(b"database", path)]
+            added = [run("xfs_io", "-c", "add_enckey", root, input=key).stdout for key in disk_keys(path, keys)]
             needed = re.search(rb"identifier: (\w+)", run("xfs_io", "-c", "get_encpolicy", root / "data").stdout)
             if needed and needed[1] not in b" ".join(added):
                 raise Unreadable
             for file in files_below(root):
-                yield from (data for _, data in extents(file))
+                pairs = contents(file, keys, None) if path.suffix == ".disk" else extents(file)
+                yield from (data for _, data in pairs)
         finally:
             run("umount", root)
 
@@ -254,7 +265,7 @@ def contents(path, keys, passphrase):
         yield from ((True, data) for data in replica(path, header, keys))
     # The magic number of ext4, and its feature `encrypt`.
     elif head[1080:1082] == b"\x53\xef" and head[1122] & 1:
-        yield from ((True, data) for data in member_disk(path, keys))
+        yield from ((True, data) for data in encrypted_disk(path, keys))
     elif path.parent.parent.name == "backups" and UUID.fullmatch(path.parent.name):
         plain = unsealed(keys.of_backups(path), path.name, path.read_bytes())
         if plain is None:

@@ -99,6 +99,9 @@ fn await_shredders(city: &City) {
         let dirs = city.servers.servers.iter().flat_map(|server| {
             ["", "images/", "volumes/"].map(|it| server.disks().join(format!("var/lib/scp/{it}shredder")))
         });
+        let mounts = city.servers.servers.iter().flat_map(|server| server.path("/run/scp/encrypted"));
+        let encrypted = mounts.flat_map(fs::read_dir).flatten().flatten();
+        let dirs = dirs.chain(encrypted.map(|disk| disk.path().join("data/shredder")));
         let mut files = dirs.flat_map(fs::read_dir).flatten().flatten().flat_map(|it| it.metadata());
         if files.any(|it| it.is_dir() || it.nlink() == 1) { Err(()) } else { Ok(()) }
     });

@@ -29,7 +29,7 @@ const PARTNER: &str = "n4";
 /// The secrets that `docs/operating/encryption.md` lists as not encrypted.
 const LISTED: [&str; 3] = ["relay_password", "mirror_password", "webhook"];
 /// The secrets that the released version stores unencrypted.
-const FOUND_IN_RELEASE: [&str; 7] = [
+const FOUND_IN_RELEASE: [&str; 10] = [
     "variable",
     "application_database_password",
     "user_data",
@@ -37,6 +37,9 @@ const FOUND_IN_RELEASE: [&str; 7] = [
     "certificate_key",
     "openstack_credential",
     "engine_log",
+    "package",
+    "written_file",
+    "image",
 ];
 const GOALS: Goals = &[
     ("readable_by_nobody", ZERO),

@@ -40,6 +40,7 @@ plant() {
     plant_application
     plant_database
     plant_vm
+    plant_image
     plant_logins
     plant_certificates
     plant_settings
@@ -49,10 +50,14 @@ plant_application() {
     json db create shop --engine mysql --members 3 --memory 256M --storage 1G >/dev/null
     cp -r "$REPOSITORY/examples/shop" .
     echo '<?php echo parse_url(getenv("DATABASE_URL"), PHP_URL_PASS), " ", getenv("TOKEN");' >shop/secrets.php
+    mark package >shop/passport.txt
+    echo '<?php echo file_put_contents("/tmp/form", $_POST["text"]);' >shop/form.php
     scpctl app push shop --db shop --import "$REPOSITORY/examples/shop.sql" --share-size 64MiB --env "TOKEN=$(mark variable)"
     scpctl app ca >apps.pem
     eventually shop 1 secrets.php >secrets
     grep -qFf markers/variable secrets
+    shop 1 passport.txt | grep -qFf markers/package
+    shop 1 form.php -d "text=$(mark written_file)"
     note application_database_password "$(cut -d' ' -f1 secrets)"
 }
 
@@ -72,6 +77,15 @@ plant_vm() {
     scpctl image add guest.qcow2 --name guest --public --wait
     printf '#!/bin/sh\n# %s\n' "$(mark user_data)" >user-data
     scpctl vm create web --image guest --flavor tiny --user-data user-data --wait
+}
+
+# The volume's replicas read the image, which each of their servers unpacks.
+plant_image() {
+    truncate -s 1M scans.raw
+    mark image | dd of=scans.raw bs=1 seek=70000 conv=notrunc status=none
+    qemu-img convert -O qcow2 scans.raw scans.qcow2
+    scpctl image add scans.qcow2 --wait
+    scpctl volume create scans --from-image scans --wait
 }
 
 plant_logins() {
@@ -118,8 +132,18 @@ readable() {
         xargs -0 setpriv --reuid 65534 --regid 65534 --clear-groups sh -c 'for f; do [ -r "$f" ] && echo "$f"; done; true' sh || true
 }
 
+# The temporary disks of applications are files without names. This copies their used blocks to DIRECTORY.
+copy_temporary_disks() {
+    mkdir -p "$1"
+    { findmnt -rnvo SOURCE,TARGET -t ext4 | grep -E '^/dev/loop[0-9]+ /run/scp/apps/(archives/[^/]*|.*/disk|.*/result)$' || true; } | sort -u |
+        while read -r device at; do
+            sync -f "$at" && e2image -Qaf "$device" "$1/${device##*/}.qcow2" 2>/dev/null || [ ! -e "$at" ]
+        done
+}
+
 # search DIRECTORY: each kind of secret that a file there has in the clear, with that file.
 search() {
+    copy_temporary_disks "$1/temporary-disks"
     cat markers/* >patterns
     { LC_ALL=C grep -raoFf patterns -D skip "$1" || [ $? = 1 ]; } | sort -u | while IFS= read -r hit; do
         echo "$(basename "$(grep -lxF -- "${hit##*:}" markers/*)") ${hit%:*}"
@@ -160,6 +184,9 @@ replace_keys() { scpctl encryption replace-keys --stolen n3 --yes; }
 secrets_open() {
     scpctl app restart shop --wait
     [ "$(TRUST=browsers.pem eventually shop 2 secrets.php)" = "$(cat secrets)" ]
+    TRUST=browsers.pem shop 2 passport.txt | grep -qFf markers/package
+    eventually scpctl volume export scans exported.raw
+    cmp exported.raw scans.raw
     by ana login --node 10.77.0.12 --user ana --ca new.pem --password-file password --code "$(totp 1)"
 }
 

@@ -147,3 +147,17 @@ async fn an_early_purge_is_a_warning() {
     city.cluster.apply_as(Actor::Leader(city.cluster.node), purge).result.expect("it is in the trash");
     assert!(is_warned().await);
 }
+
+#[tokio::test]
+async fn a_project_takes_its_trash_along_only_on_request() {
+    let city = FakeCity::risen().await;
+    city.post("admin", "/v1/projects", json!({ "name": "brief" })).await.ok();
+    city.post("admin", "/v1/volumes", json!({ "name": "note", "size_mib": 10, "project": "brief" })).await.ok();
+    city.delete("admin", "/v1/volumes/note?project=brief").await.ok();
+
+    city.delete("admin", "/v1/projects/brief").await.problem("in_use");
+    assert_eq!(city.cluster.snapshot().trash().count(), 1);
+
+    city.delete("admin", "/v1/projects/brief?purge=true").await.ok();
+    assert_eq!(city.cluster.snapshot().trash().count(), 0);
+}

@@ -238,10 +238,13 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
         true => list(app, v1::ListQuery { project: Some(id.clone()), ..v1::ListQuery::default() }).await?,
         false => Vec::new(),
     };
-    if !entries.is_empty() {
+    if entries.is_empty() {
+        client.delete_project(&id).await?;
+    } else {
         terminal::confirm(&format!("Delete {project}, and purge {} from its trash?", named(&entries)), yes)?;
+        client.delete_for_good("projects", &id).await?;
     }
-    client.delete_project(&id).await?;
+
     let purged =
         if entries.is_empty() { String::new() } else { format!(" Purged with it: {}.", named(&entries)) };
     app.out.talk(format!("Project {project} is deleted.{purged}"));

@@ -18,12 +18,12 @@ export interface Place {
 export const pathOf = (place: Place, item: Named) => `/v1/${place.path}/${item.id}`;
 
 /** Deletion of something that does not go to the trash. */
-export function deletion(place: Place, item: Named, loses: string): Action {
+export function deletion(place: Place, item: Named, loses: string, query = ""): Action {
   return destructive(t("Delete"), () => ({
     title: t("Delete {name}", { name: item.name }),
     loses: () => `${loses} ${t("This cannot be undone.")}`,
     command: () => on(`${place.noun} delete`, item),
-    run: () => send("DELETE", pathOf(place, item)).then(() => thenOpen(place.route ?? place.path)),
+    run: () => send("DELETE", pathOf(place, item) + query).then(() => thenOpen(place.route ?? place.path)),
   }));
 }
 

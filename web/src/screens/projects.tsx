@@ -192,6 +192,7 @@ export const projectList = screenOf<Project>({
         PROJECTS,
         { ...it, name: projectName(it.id) },
         t("Its roles and its trash are removed. Its workloads have to be deleted first."),
+        "?purge=true",
       ),
     may.administer() && erase(it),
   ],

@@ -53,6 +53,16 @@ pub struct TrashQuery {
     pub kind: Option<String>,
 }
 
+/// How to delete a project.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ProjectDeleteQuery {
+    /// `true` also purges the project's trash. Otherwise a project with entries in its trash is not deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge: Option<bool>,
+}
+
 /// How to delete a VM or a resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

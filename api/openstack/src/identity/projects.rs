@@ -154,6 +154,6 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 
 pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let project = find(&os, &id)?.id;
-    os.run(V1::delete(format!("/v1/projects/{project}"))).await?;
+    os.run(V1::delete(format!("/v1/projects/{project}?purge=true"))).await?;
     empty(StatusCode::NO_CONTENT)
 }

@@ -13,6 +13,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
+    problem::Code,
     v1::{self, Problem, QUOTA_MAX, QuotaSet},
     view,
 };
@@ -141,16 +142,24 @@ fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Qu
 
 /// Delete an empty project.
 #[utoipa::path(delete, path = "/v1/projects/{project}", tag = "tenancy",
-    params(("project", description = "id, name or department/name")),
+    params(("project", description = "id, name or department/name"), v1::ProjectDeleteQuery),
     responses(
         (status = 204),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn delete(mut call: Call, Path(project): Path<String>) -> Answer {
+pub(crate) async fn delete(mut call: Call, Path(project): Path<String>, Params(query): Params<v1::ProjectDeleteQuery>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
     let id = call.find_project(&project)?.id;
     call.may(Action::ProjectManage, Scope::City)?;
+
+    if query.purge != Some(true) && call.state.trash_of(id).next().is_some() {
+        let problem = Problem::new(Code::InUse, "the project's trash has entries that would be lost");
+        return Err(problem.remedy(format!(
+            "To purge them with the project, add ?purge=true to the request, or run: scpctl project delete {id}"
+        )));
+    }
+
     call.commit(Command::DeleteProject(DeleteProject { id })).await?;
     call.no_content()
 }

@@ -9,7 +9,7 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ImageId, image::Firmware, keys::Wrapped};
+use crate::{Epoch, ImageId, VmId, image::Firmware, keys::Wrapped};
 
 /// Maximum size of one [`FirmwareStore`]. OVMF's UEFI variables take 256 KiB, and a TPM's state less. At this
 /// limit, both stores and the VM's user data fit in one frame of a Raft snapshot.
@@ -142,6 +142,17 @@ pub struct FirmwareStore {
     /// instead of the passphrase derived from the project's key.
     #[serde(default, with = "crate::Since::<4>")]
     pub passphrase: Option<Wrapped>,
+    /// For a TPM that came with the boot volume, the deleted VM whose key protects it.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub inherited_from: Option<VmId>,
+}
+
+/// The firmware stores that a deleted VM has left with its boot volume, because the TPM may hold the key to that disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptFirmware {
+    pub stores: FirmwareStores,
+    /// The UEFI variables only suit a VM with the same setting.
+    pub has_secure_boot: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -199,7 +199,8 @@ pub(crate) mod shared {
 impl Vm {
     /// The key that protects the state of the VM's TPM.
     pub fn key_name(&self) -> KeyName {
-        KeyName { project: self.spec.project, resource: ResourceId(self.id.0) }
+        let owner = self.control.stores.tpm.inherited_from.unwrap_or(self.id);
+        KeyName { project: self.spec.project, resource: ResourceId(owner.0) }
     }
 
     /// A VM that is not placed yet.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId,
     fill::Fill,
+    hardware::KeptFirmware,
     sandbox::Placement,
     volume_snapshot::{Revert, RevertFault, VolumeSnapshot},
 };
@@ -171,6 +172,9 @@ pub struct VolumeStatus {
     /// volume.
     #[serde(default, with = "Since::<4>")]
     pub former_image: Option<ImageId>,
+    /// The next VM with a TPM that boots from this volume takes these stores over.
+    #[serde(default, with = "Since::<5>")]
+    pub kept_firmware: Option<Box<KeptFirmware>>,
 }
 
 impl Default for VolumeStatus {
@@ -192,6 +196,7 @@ impl Default for VolumeStatus {
             reverting: None,
             revert_fault: None,
             former_image: None,
+            kept_firmware: None,
         }
     }
 }

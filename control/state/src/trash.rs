@@ -33,7 +33,7 @@ impl State {
     /// The entry for a deleted VM or resource.
     pub fn trashed(&self, subject: Subject) -> Option<&Resource> {
         let key = match subject {
-            Subject::Vm(vm) => ResourceKey { kind: Kind::Volume, id: root_volume_id(vm) },
+            Subject::Vm(vm) => *self.derived.resources.deleted_vms.get(&vm)?,
             Subject::Resource(key) => key,
             _ => return None,
         };

@@ -119,14 +119,15 @@ impl State {
         let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
         self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
         // Volumes that were never written to are lost too: they may have been written after the backup.
-        let lost = |epoch| VolumeStatus {
-            epoch,
+        let lost = |status: &VolumeStatus| VolumeStatus {
+            epoch: status.epoch,
+            kept_firmware: status.kept_firmware.clone(),
             revision: index,
             contents: Contents::Equal,
             ..VolumeStatus::default()
         };
         self.storage.volumes =
-            self.storage.volumes.iter().map(|(id, status)| (*id, lost(status.epoch))).collect();
+            self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
         let lost = |status: &DatabaseStatus| DatabaseStatus {
             term: status.term,
             since,

@@ -307,6 +307,7 @@ impl Change<'_> {
             self.end_forwards(key.id);
             self.respec(key, Spec::Port(Port { vm: None, ..port }));
         }
+        self.keep_firmware(vm);
         let left: Vec<(ResourceKey, Volume)> =
             self.state.volumes_of(vm).map(|(volume, spec)| (volume.key(), *spec)).collect();
         for (key, volume) in left {

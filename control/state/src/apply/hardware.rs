@@ -3,14 +3,15 @@
 //! # Guarantees
 //! - An image in a CD drive counts as used, and is replicated to the VM's node.
 //! - A store is reset only while its guest is off, and a report about it from before the reset changes nothing.
+//! - A boot volume that outlives its VM keeps the VM's TPM for the next VM that boots from it.
 //! - Once a VM has a new placement, an earlier one cannot change its stores.
 
 use std::sync::Arc;
 
 use scp_model::{
-    Epoch, EventKind, ImageId, NodeId, Subject, Unit, VmId,
+    Epoch, EventKind, ImageId, Level, NodeId, Subject, Unit, VmId,
     hardware::{
-        BootDevice, CdDrive, FirmwareStore, FirmwareStores, Hardware, HardwareChange, STORE_BYTES_MAX,
+        BootDevice, CdDrive, FirmwareStore, FirmwareStores, Hardware, HardwareChange, KeptFirmware, STORE_BYTES_MAX,
         StoreKind,
     },
     holding::Holding,
@@ -77,6 +78,7 @@ impl Change<'_> {
         }
         if resets_tpm {
             self.reset_store(id, StoreKind::Tpm);
+            self.inherit_firmware(id);
         }
         self.event(Subject::Vm(id), Some(vm.spec.project), EventKind::Vm(VmEvent::HardwareChanged));
         Ok(())
@@ -112,6 +114,43 @@ impl Change<'_> {
         *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };
     }
 
+    /// Leaves the TPM of a VM that is being deleted with its boot volume.
+    pub(super) fn keep_firmware(&mut self, id: VmId) {
+        let Some(vm) = self.state.compute.vms.get(&id) else { return };
+        let Some(root) = self.state.boot_volume_of(id) else { return };
+        if self.state.level < Level::FIFTH || vm.control.stores.tpm.contents.0.is_empty() {
+            return;
+        }
+
+        let mut stores = vm.control.stores.clone();
+        stores.tpm.inherited_from.get_or_insert(id);
+        let kept = KeptFirmware { stores, has_secure_boot: vm.spec.hardware.has_secure_boot };
+        if let Some(status) = self.state.storage.volumes.get_mut(&root) {
+            status.kept_firmware = Some(Box::new(kept));
+        }
+    }
+
+    /// Replaces a VM's new TPM with the one that its boot volume has kept, if any.
+    pub(super) fn inherit_firmware(&mut self, id: VmId) {
+        let Some(spec) = self.state.compute.vms.get(&id).map(|vm| vm.spec.clone()) else { return };
+        let Some(root) = self.state.boot_volume_of(id) else { return };
+        if !spec.hardware.has_tpm {
+            return;
+        }
+        let status = self.state.storage.volumes.get_mut(&root);
+        let Some(kept) = status.and_then(|status| status.kept_firmware.take()) else { return };
+
+        let serial = self.index;
+        let renewed = |store: &FirmwareStore| FirmwareStore { serial, epoch: Epoch(0), ..store.clone() };
+        let suits_variables = self.state.firmware_of(&spec) == Firmware::Uefi
+            && spec.hardware.has_secure_boot == kept.has_secure_boot;
+        let stores = &mut self.vm_mut(id).control.stores;
+        stores.tpm = renewed(&kept.stores.tpm);
+        if suits_variables {
+            stores.variables = renewed(&kept.stores.variables);
+        }
+    }
+
     /// Replaces the VM's UEFI variables and TPM state. Their serial numbers change, so that the node replaces
     /// its files at the VM's next start. After a rejection the caller must roll the state back.
     pub(super) fn restore_stores(&mut self, vm: &Vm, stores: &FirmwareStores) -> Verdict {
@@ -121,7 +160,9 @@ impl Change<'_> {
             return Err(message::firmware_needs_stop(&vm.spec.name).invalid("firmware"));
         }
         for kind in [StoreKind::Variables, StoreKind::Tpm] {
-            let store = FirmwareStore { serial: self.index, epoch: Epoch(0), ..stores.get(kind).clone() };
+            // The passphrase was wrapped with the key that the VM has now.
+            let inherited_from = vm.control.stores.get(kind).inherited_from;
+            let store = FirmwareStore { serial: self.index, epoch: Epoch(0), inherited_from, ..stores.get(kind).clone() };
             let bytes = store.contents.0.len() + store.passphrase.as_ref().map_or(0, |it| it.0.len());
             if store.contents.0.is_empty() {
                 self.reset_store(vm.id, kind);

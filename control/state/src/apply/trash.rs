@@ -148,6 +148,13 @@ impl State {
         if is_protected { Err(Rejection::Protected { subject }) } else { Ok(()) }
     }
 
+    /// The root volume that becomes the VM's entry in the trash. Below level 5, only a volume that was created with the VM does.
+    fn root_deleted_with(&self, vm: VmId) -> Option<ResourceId> {
+        let Some(id) = self.boot_volume_of(vm) else { return self.root_of(vm) };
+        let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
+        (self.level >= Level::FIFTH && volume.made_for == Some(vm)).then_some(id)
+    }
+
     fn former_disks(&self, vm: VmId) -> Vec<FormerDisk> {
         let ids = self.disk_slots(vm).into_iter().flatten();
         ids.filter_map(|id| self.resources.get(&ResourceKey { kind: Kind::Volume, id }))
@@ -190,11 +197,11 @@ impl Change<'_> {
     /// [`State::trashed_with`].
     pub(super) fn trash_vm(&mut self, id: VmId) {
         let disks = if self.state.level >= Level::FOURTH { self.state.former_disks(id) } else { Vec::new() };
+        let root = self.state.root_deleted_with(id);
         let mut others = self.made_for(id);
-        others.retain(|key| key.kind == Kind::Volume && key.id != super::root_volume_id(id));
+        others.retain(|key| key.kind == Kind::Volume && Some(key.id) != root);
         others.into_iter().for_each(|key| self.trash_resource(key, None));
         let state = &*self.state;
-        let root = state.root_of(id).filter(|_| state.boot_volume_of(id).is_none());
         let Some((vm, root)) = state.compute.vms.get(&id).zip(root) else { return };
         let mut own = self.made_for(id);
         own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));

@@ -143,6 +143,7 @@ impl Change<'_> {
             spec: Spec::Volume(Volume { is_root: true, ..volume }),
             ..resource
         });
+        self.inherit_firmware(vm);
         Ok(())
     }
 

@@ -53,6 +53,8 @@ pub struct ResourceIndex {
     pub trash: OrdSet<(Timestamp, ResourceKey)>,
     /// The entries of the trash by project, and by when they were deleted.
     pub trash_of: OrdSet<(ProjectId, Timestamp, ResourceKey)>,
+    /// The entry of each VM in the trash.
+    pub deleted_vms: OrdMap<VmId, ResourceKey>,
 }
 
 impl ResourceIndex {
@@ -66,6 +68,9 @@ impl ResourceIndex {
         if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
             self.trash.insert((trashed.expires_at, key));
             self.trash_of.insert((project, trashed.deleted_at, key));
+            if let Some(vm) = &trashed.vm {
+                self.deleted_vms.insert(vm.id, key);
+            }
             return Ok(());
         }
         if let Some(project) = resource.project {
@@ -137,6 +142,9 @@ impl ResourceIndex {
         if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
             self.trash.remove(&(trashed.expires_at, key));
             self.trash_of.remove(&(project, trashed.deleted_at, key));
+            if let Some(vm) = &trashed.vm {
+                self.deleted_vms.remove(&vm.id);
+            }
             return;
         }
         if let Some(project) = resource.project {

@@ -107,3 +107,49 @@ fn a_tpm_is_restored_only_while_its_guest_is_off_and_a_late_report_does_not_undo
     assert_eq!(world.apply(restore, root).0, Ok(()));
     assert_eq!(after(world, "a", late), b"saved");
 }
+
+/// A city at level 5 whose VM `web` boots from the existing volume `system`, and has written to its TPM.
+fn booted_from(volume: &str) -> World {
+    let levels = "update-node a protocol=4\n update-node b protocol=4\n raise-level
+        update-node a protocol=5\n update-node b protocol=5\n raise-level";
+    let mut world = city(levels);
+    ok(&mut world, "create volume system size=2048 image=debian replicas=1");
+    ok(&mut world, &format!("create-connected web boot={volume}\n hardware web tpm=on"));
+    ok(&mut world, "bind web a\n report a running web");
+
+    let store = written(&mut world, b"keys");
+    assert_eq!(after(&mut world, "a", store), b"keys");
+    world
+}
+
+#[test]
+fn a_vm_whose_boot_volume_is_deleted_with_it_returns_from_the_trash() {
+    let world = &mut booted_from("system!");
+    let id = web(world).id;
+    let root = world.state.boot_volume_of(id);
+
+    ok(world, "trash vm web\n report a gone web\n restore vm web");
+
+    let restored = web(world);
+    assert_eq!(*restored.control.stores.tpm.contents.0, b"keys");
+    assert_eq!(world.state.boot_volume_of(restored.id), root);
+}
+
+#[test]
+fn a_boot_volume_passes_its_tpm_on_to_the_next_vm_that_has_one() {
+    let world = &mut booted_from("system");
+    let key = web(world).key_name();
+
+    ok(world, "trash vm web\n report a gone web");
+    ok(world, "create-connected rescue boot=system\n trash vm rescue");
+    ok(world, "create-connected heir boot=system\n hardware heir tpm=on");
+
+    let id = VmId::from_u128(world.number("vm", "heir"));
+    let heir = &world.state.compute.vms[&id];
+    assert_eq!(*heir.control.stores.tpm.contents.0, b"keys");
+    assert_eq!(heir.key_name(), key);
+
+    ok(world, "hardware heir tpm=off\n hardware heir tpm=on");
+    let heir = &world.state.compute.vms[&id];
+    assert!(heir.control.stores.tpm.contents.0.is_empty() && heir.key_name() != key);
+}

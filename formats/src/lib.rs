@@ -27,6 +27,7 @@ mod config;
 mod detect;
 pub mod dump;
 mod error;
+mod ignored;
 pub mod logins;
 pub mod ovf;
 mod package;

@@ -40,6 +40,7 @@ services:
   db:
     image: postgres:15
     environment: {POSTGRES_DB: tickets, POSTGRES_USER: desk, POSTGRES_PASSWORD: tulip-42}
+    networks: [inner]
 volumes:
   site:
 networks:
@@ -49,8 +50,11 @@ YAML
 
 desk_page() { page "$1" "https://desk.apps.internal/${2:-}"; }
 
-# reaches_registry SERVICE: from its running container.
-reaches_registry() { at_terminal "scpctl app run desk --service $1 --tty -- 'nc -w 3 10.77.0.12 5000 </dev/null; echo code=\$?'" </dev/null | grep -a code=0; }
+# service_reaches SERVICE HOST:PORT: from its running container.
+service_reaches() { at_terminal "scpctl app run desk --service $1 --tty -- 'nc -w 3 ${2/:/ } </dev/null; echo code=\$?'" </dev/null | grep -a code=0; }
+
+# task_reaches SERVICE HOST:PORT...: prints those that a task of the service reaches.
+task_reaches() { scpctl app run desk --service "$1" -- "echo reached: \$(for it in ${*:2}; do nc -w 2 \${it%:*} \${it#*:} </dev/null >/dev/null 2>&1 && echo \$it; done) ."; }
 
 # desk_logins PASSWORD...: logs in to the database from a service with each password of eight characters, and prints the texts of the answers.
 desk_logins() {

@@ -19,7 +19,7 @@ use scp_model::{
     app::{
         InstanceKey,
         order::{EnsureInstance, Work},
-        service::{INTERNAL_VARIABLE, WEB},
+        service::{INTERNAL_VARIABLE, UNREACHABLE_VARIABLE, WEB},
     },
 };
 
@@ -97,6 +97,9 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     set_rules(order).await?;
     ip(&format!("-n {outer} address replace {}/32 dev lo", address(order, RELAY))).await?;
     if order.work != Work::Web {
+        if let Some(service) = &order.service {
+            confine(order, service, &outer).await?;
+        }
         return join(spec).await;
     }
     if ip(&format!("-n {outer} link show {BRIDGE}")).await.is_err() {
@@ -113,6 +116,7 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         let _ = ip(&format!("-n {outer} link delete port{host}")).await;
         ip(&format!("netns add {inner}")).await?;
         network::configure(&inner).await?;
+        confine(order, service, &inner).await?;
         connect(spec, &outer, &inner, CARD, host).await?;
         ip(&format!("-n {inner} route add default via {gateway}")).await?;
     }
@@ -120,27 +124,58 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
 }
 
 /// Sets the firewall rules. Services can reach the project's network, but that network can reach neither them
-/// nor the relays, which need no password. An internal service reaches nothing beyond its instance.
+/// nor the relays, which need no password.
 async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
     let range = format!("{}/25", address(order, 0));
-    let is_internal = |service: &Name| order.env.contains_key(&format!("{service}/{INTERNAL_VARIABLE}"));
-    let mut confined = String::new();
-    for (host, _) in SERVICES.zip(order.program.services.keys()).filter(|(_, service)| is_internal(service)) {
-        confined += &format!(r#"ip saddr {} oifname "{CARD}" reject; "#, address(order, host));
-    }
-
     let chains = [
         format!(
             r#"inbound {{ type filter hook prerouting priority -300; iifname "{CARD}" ip daddr {range} drop; }}"#
         ),
         format!(
-            r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; {confined}}}"#
+            r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; }}"#
         ),
         format!(
             r#"outbound {{ type nat hook postrouting priority 100; oifname "{CARD}" ip saddr {range} masquerade; }}"#
         ),
     ];
-    network::replace_table(order.key, "ip services", &chains).await
+    network::replace_table(&order.key.namespace(), "ip services", &chains).await
+}
+
+/// Whether a service is only in networks that lead nowhere else.
+fn is_internal(order: &EnsureInstance, service: &Name) -> bool {
+    order.env.contains_key(&format!("{service}/{INTERNAL_VARIABLE}"))
+}
+
+/// Whether the sandbox is that of an internal service, or of one of its tasks.
+pub(crate) fn is_confined(order: &EnsureInstance) -> bool {
+    order.service.as_ref().is_some_and(|service| is_internal(order, service))
+}
+
+/// Limits what a service, or a task of it, reaches from its namespace. No sandbox has the capability to change such rules.
+async fn confine(order: &EnsureInstance, service: &Name, namespace: &str) -> io::Result<()> {
+    let listed = order.env.get(&format!("{service}/{UNREACHABLE_VARIABLE}"));
+    let entries: Vec<&str> = listed.into_iter().flat_map(|list| list.split(',')).collect();
+    let mut rules = Vec::new();
+
+    for (host, other) in SERVICES.zip(order.program.services.keys()) {
+        if entries.contains(&other.as_str()) {
+            rules.push(format!("ip daddr {} reject;", address(order, host)));
+        }
+    }
+    for port in entries.iter().filter_map(|entry| entry.split_once(':')?.1.parse::<u16>().ok()) {
+        rules.push(format!("ip daddr {} tcp dport {port} reject;", address(order, RELAY)));
+    }
+    if is_internal(order, service) {
+        let range = format!("{}/25", address(order, 0));
+        rules.push(format!(r#"ip daddr {range} accept; oifname "{CARD}" reject;"#));
+    }
+    if rules.is_empty() {
+        return Ok(());
+    }
+
+    // Replies pass, because a request arrives from its visitor's address.
+    let chain = format!("reach {{ type filter hook output priority 0; ct direction reply accept; {} }}", rules.join(" "));
+    network::replace_table(namespace, "inet networks", &[chain]).await
 }
 
 /// Returns a fixed MAC address, so that ARP caches stay valid when a link is recreated.

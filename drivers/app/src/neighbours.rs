@@ -40,5 +40,5 @@ pub(crate) async fn divert(key: InstanceKey, port: u16) -> io::Result<()> {
             r#"replies {{ type filter hook postrouting priority 310; oifname "{CARD}" tcp sport {NEIGHBOUR_PORT} tcp sport set {port}; }}"#
         ),
     ];
-    network::replace_table(key, "inet neighbours", &chains).await
+    network::replace_table(&key.namespace(), "inet neighbours", &chains).await
 }

@@ -37,11 +37,11 @@ pub(crate) async fn ip(arguments: &str) -> io::Result<String> {
     program::run(Command::new("ip").args(arguments.split(' '))).await
 }
 
-/// Replaces a table of nftables in the instance's namespace, such as `ip services`.
-pub(crate) async fn replace_table(key: InstanceKey, table: &str, chains: &[String]) -> io::Result<()> {
+/// Replaces a table of nftables in a namespace, such as `ip services`.
+pub(crate) async fn replace_table(namespace: &str, table: &str, chains: &[String]) -> io::Result<()> {
     let chains = chains.join("; chain ");
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", path(key).display())).arg("nft");
+    command.arg(format!("--net={NAMES}/{namespace}")).arg("nft");
     command.arg(format!("add table {table}; delete table {table}; table {table} {{ chain {chains}; }}"));
     program::run(&mut command).await.map(drop)
 }

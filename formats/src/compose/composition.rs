@@ -55,7 +55,7 @@ pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
 
 impl Prepared {
     /// If the package is run by a Compose file, reads that file and reduces the package to the files that its services
-    /// mount. Call it before planning or analysing. `before` is the application as currently deployed, if any.
+    /// mount. Otherwise, applies its ignore files. Call it before planning or analysing. `before` is the application as currently deployed, if any.
     pub fn with_compose(mut self, before: Option<&v1::App>) -> Result<Self> {
         let is_present =
             |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
@@ -79,6 +79,10 @@ impl Prepared {
                 ));
             }
             Some(_) | None => {}
+        }
+
+        if !self.is_composed() {
+            self.omit_ignored(before)?;
         }
         Ok(self)
     }

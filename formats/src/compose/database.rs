@@ -209,6 +209,7 @@ impl Project {
             }
         }
         let names: Vec<String> = self.services.keys().cloned().collect();
+        let mut managed_ports = BTreeMap::new();
         for name in &names {
             let Some((form, engine)) = self.decide(name, options, before, has_files) else { continue };
             all.record.insert(format!("database.{name}"), form.recorded(engine));
@@ -222,7 +223,10 @@ impl Project {
             }
             all.managed.push(managed(service, engine, before, read_file));
             all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
+            managed_ports.insert(name.clone(), engine.port());
         }
+
+        super::service::separate(&mut self.services, &managed_ports);
         self.services.retain(|name, _| !all.hosts.contains(name));
         for service in self.services.values_mut() {
             service.spec.depends_on.retain(|name, _| !all.hosts.contains(name));

@@ -16,7 +16,7 @@ pub(super) enum Treatment {
 type Table = &'static [(&'static str, Treatment)];
 
 pub(super) const NEEDS_VM: &str = "Remove it if the service works without it, or run the software in a VM";
-pub(super) const ONE_NETWORK: &str = "all services share one private network";
+const OWN_ADDRESSES: Treatment = Ignored("the city gives the services their addresses");
 const DOCKER_ONLY: Treatment = Ignored("only Docker uses it");
 const LIMITS: Treatment = Ignored("a service has only a memory limit, and the application's --vcpus");
 const FLATTEN: Treatment = Refused(
@@ -36,7 +36,7 @@ pub(super) const SERVICE: Table = &[
     ("logging", Ignored("the output goes to the application's log")),
     ("pull_policy pull_refresh_after", Ignored("each push pulls the images")),
     ("platform", Ignored("images are pulled for the servers' processors")),
-    ("domainname mac_address", Ignored(ONE_NETWORK)),
+    ("domainname mac_address", OWN_ADDRESSES),
     (
         "cpus cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpuset blkio_config \
          mem_reservation mem_swappiness memswap_limit oom_kill_disable oom_score_adj pids_limit storage_opt",
@@ -79,7 +79,7 @@ pub(super) const NETWORK: Table = &[
     ("ipv4_address ipv6_address link_local_ips", Warned("services must reach each other by name")),
     (
         "driver driver_opts ipam attachable enable_ipv4 enable_ipv6 labels mac_address priority gw_priority interface_name",
-        Ignored(ONE_NETWORK),
+        OWN_ADDRESSES,
     ),
 ];
 

@@ -66,6 +66,8 @@ pub struct Service {
     pub env: BTreeMap<String, String>,
     pub ports: Vec<Port>,
     labels: labels::Labels,
+    /// The names of the networks that it joins.
+    networks: BTreeSet<String>,
     place: Place,
     /// The services in `depends_on` that are not required to exist.
     optional: BTreeSet<String>,

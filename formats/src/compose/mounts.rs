@@ -43,12 +43,6 @@ impl Reader<'_> {
             report.remaining(keys, keys::VOLUME);
             self.volumes.insert(name);
         }
-        if let Some(node) = top.get("networks") {
-            report.note(
-                &node.place,
-                format!("ignored except for aliases and internal, because {}", keys::ONE_NETWORK),
-            );
-        }
         for (key, node) in report.map(top.remove("networks")) {
             let mut keys = report.map(Some(node));
             if report.flag(keys.remove("internal")) == Some(true) {

@@ -8,7 +8,7 @@ use std::{
 use scp_client::v1::{AppService, AppServiceCheck};
 use scp_model::{
     Name,
-    app::service::{INTERNAL_VARIABLE, STOP_GRACE_S_MAX},
+    app::service::{INTERNAL_VARIABLE, STOP_GRACE_S_MAX, UNREACHABLE_VARIABLE},
 };
 
 use super::{
@@ -39,6 +39,8 @@ impl Reader<'_> {
         if joined(&networks).all(|network| self.internal_networks.contains(network)) {
             env.insert(INTERNAL_VARIABLE.to_owned(), "true".to_owned());
         }
+        let network_name = |key: &str| self.networks.get(key).cloned().unwrap_or_else(|| key.to_owned());
+        let network_names = joined(&networks).map(network_name).collect();
         let aliases = self.aliases(name, &mut keys, networks);
         let labels = self.labels(&mut keys);
         let report = &mut self.report;
@@ -60,7 +62,7 @@ impl Reader<'_> {
             ..AppService::default()
         };
         let ports = super::ports::read(keys.remove("ports"), report);
-        let mut service = Service { spec, env, ports, labels, place, ..Service::default() };
+        let mut service = Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
         dependencies(&mut keys, &mut service, report);
         for item in items(keys.remove("cap_add")) {
             let name = item.text().unwrap_or_default().to_uppercase();
@@ -133,6 +135,20 @@ impl Reader<'_> {
 /// The keys of the networks that a service is in.
 fn joined(networks: &Map) -> impl Iterator<Item = &str> {
     networks.keys().map(String::as_str).chain(networks.is_empty().then_some("default"))
+}
+
+/// Notes in each service which others share no network with it. `managed` has the ports of the services that become managed databases.
+pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTreeMap<String, u16>) {
+    let entry = |name: &String| managed.get(name).map_or_else(|| name.clone(), |port| format!("{name}:{port}"));
+    let all: Vec<(String, BTreeSet<String>)> = services.iter().map(|(name, service)| (entry(name), service.networks.clone())).collect();
+
+    for service in services.values_mut() {
+        let apart = all.iter().filter(|(_, networks)| networks.is_disjoint(&service.networks));
+        let entries: Vec<&str> = apart.map(|(entry, _)| entry.as_str()).collect();
+        if !entries.is_empty() {
+            service.env.insert(UNREACHABLE_VARIABLE.to_owned(), entries.join(","));
+        }
+    }
 }
 
 fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {

@@ -18,12 +18,14 @@ const RULES: &str = "Write its rules, above all those that restrict access, into
 const AT_START: &str = "Run it in --command, or set its variables with --env";
 const IN_BUILD: &str = "Set build in scp.toml to run it";
 const PACKAGES: &str = "List the Debian packages that it needs under packages in scp.toml";
+/// For an application that has got the excluded files since its first push.
+const AS_DIRECTORY: &str = "Unpack the archive, and push its directory";
 const OTHER: &str = "Put what the application needs of it into scp.toml";
 /// The configuration of other web servers, from which only [restrictions](crate::restrictions) are taken.
 const SERVER_FILES: [&str; 6] =
     ["nginx.conf", "nginx/conf", "httpd.conf", "static.json", ".bp-config/httpd", ".bp-config/nginx"];
 /// Buildpack files and directories in the package's root that are ignored here, each with its replacement.
-const IGNORED: [(&str, &str); 14] = [
+const IGNORED: [(&str, &str); 16] = [
     ("mime.types", "Use AddType in .htaccess"),
     (".extensions", IN_BUILD),
     ("bin/pre_compile", IN_BUILD),
@@ -33,7 +35,9 @@ const IGNORED: [(&str, &str); 14] = [
     ("Aptfile", PACKAGES),
     ("apt.yml", PACKAGES),
     ("environment.yml", "List Python's dependencies in requirements.txt"),
-    (".slugignore", "Unpack the archive, and push its directory"),
+    (".slugignore", AS_DIRECTORY),
+    (".cfignore", AS_DIRECTORY),
+    (".scpignore", AS_DIRECTORY),
     ("buildpack.yml", OTHER),
     (".buildpacks", OTHER),
     ("project.toml", OTHER),

@@ -6,22 +6,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
-
 use super::{Builder, local_file, special_file};
 use crate::{
     Error, Result, config,
+    ignored::{IGNORE_FILES, rules},
     package::{CONFIG_FILES, VENV_MARKER},
     path,
     tree::Entry,
 };
 
-/// Ignore files in the root, with the pattern syntax of `.gitignore`. The later file wins.
-const IGNORE_FILES: [&str; 3] = [".slugignore", ".cfignore", ".scpignore"];
-
 pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut Builder) -> Result<()> {
     let root = root.canonicalize().map_err(|error| Error::unreadable(root, &error))?;
-    let ignored = ignore_rules(&root)?;
+    let ignored = rules(|name| root.join(name).is_file().then(|| config::read_text(&root.join(name))))?;
     let mut pending = vec![root.clone()];
     while let Some(directory) = pending.pop() {
         for local in children(&directory).map_err(|error| Error::unreadable(&directory, &error))? {
@@ -82,15 +78,4 @@ fn link_target(root: &Path, link: &Path, name: &str) -> io::Result<String> {
         return Ok(if relative.is_empty() { ".".to_owned() } else { relative });
     }
     Ok(text(&target))
-}
-
-fn ignore_rules(root: &Path) -> Result<Gitignore> {
-    let mut rules = GitignoreBuilder::new(root);
-    for name in IGNORE_FILES.into_iter().filter(|name| root.join(name).is_file()) {
-        for (index, line) in config::read_text(&root.join(name))?.lines().enumerate() {
-            let invalid = |error| Error::settings(format!("{name}, line {}: {error}", index + 1));
-            rules.add_line(None, line.trim_start()).map_err(invalid)?;
-        }
-    }
-    rules.build().map_err(|error| Error::settings(format!("the ignore patterns are invalid: {error}")))
 }

@@ -80,7 +80,11 @@ fn every_key_is_obeyed_or_reported_with_its_line() {
         ),
         (
             "web; db db postgres:15 'networks: [a]'; echo 'networks: {a: {internal: true}}' >>p/compose.yaml",
-            "database_hosts:[db]",
+            "database_hosts:[db] & web/SCP_UNREACHABLE:db:5432",
+        ),
+        (
+            "web 'networks: [a, default]'; db db postgres:15 'networks: [a]'; echo 'networks: {a: {}}' >>p/compose.yaml",
+            "database_hosts:[db] & !SCP_UNREACHABLE",
         ),
         ("web 'hostname: wiki'", "aliases:[wiki] & web/HOSTNAME:wiki"),
         ("web 'env_file: [a, b, a]'; put p/a X=1; put p/b X=2", "web/X:2"),

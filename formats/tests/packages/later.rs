@@ -178,3 +178,31 @@ fn a_later_push_follows_the_settings_of_php_in_its_package() {
     ];
     check(&rows, last_push);
 }
+
+/// Runs the scripts separated by ` => `, pushing an archive of `p` after each, and lists the files of the last push.
+fn last_archive(scripts: &str) -> String {
+    let scratch = Scratch::new("");
+    let mut app = None;
+    let mut files = Vec::new();
+    for script in scripts.split(" => ") {
+        scratch.run(&format!("{script}; tar -cf p.tar p"));
+        let request = Request { path: Some(scratch.path("p.tar")), ..Request::default() };
+        let prepared = prepare(&request).and_then(|prepared| prepared.with_compose(app.as_ref()));
+        let prepared = prepared.expect("the archive is valid");
+
+        files = scp_package::Files::list(&prepared.package);
+        app = Some(pushed(Plan::new(&prepared, app.as_ref()).expect("it can be pushed"), app.as_ref()));
+    }
+    files.join(" ")
+}
+
+#[test]
+fn an_archive_obeys_its_ignore_files_unless_the_application_has_always_got_those_files() {
+    let rows = [
+        ("put p/.cfignore /notes", "index.php & !notes & !cfignore"),
+        ("put p/.slugignore '*.txt'; put p/b.txt x; put p/.scpignore '!b.txt'", "b.txt & !a.txt"),
+        ("put p/.cfignore /notes => true", "index.php & !notes"),
+        ("true => put p/.cfignore /notes", "notes/a.txt"),
+    ];
+    check(&rows, |scripts| last_archive(&format!("site p; put p/notes/a.txt x; {scripts}")));
+}

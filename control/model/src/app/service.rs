@@ -18,6 +18,9 @@ pub const STOP_GRACE_S: u32 = 10;
 pub const STOP_GRACE_S_MAX: u32 = 30;
 /// A service with this variable reaches only the other services and the bound databases.
 pub const INTERNAL_VARIABLE: &str = "SCP_INTERNAL";
+/// This variable lists what a service cannot reach, separated by commas: `NAME` for another service, and `NAME:PORT` for a managed
+/// database.
+pub const UNREACHABLE_VARIABLE: &str = "SCP_UNREACHABLE";
 /// The service name of the application's main process, when it also has workers.
 pub const WEB: &str = "web";
 /// A command argument with this prefix is a placeholder: it is replaced with the value of the service's

@@ -21,7 +21,9 @@ const IMAGE_BUNDLE: &str = "image-certificates.crt";
 
 pub(super) fn read(instance: &Instance) -> City {
     let mut city: City = read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default();
-    city.mail.take_if(|_| instance.spec.order.is_isolated);
+    if instance.spec.order.is_isolated || crate::bridge::is_confined(&instance.spec.order) {
+        city.mail = None;
+    }
     city
 }
 

@@ -2,7 +2,7 @@
 //! `resolver`, ignore `/etc/hosts`.
 //!
 //! It answers for the names of that file, and forwards other queries to the project's name server. It forwards all TCP
-//! connections, because its own answers are never truncated.
+//! connections, because its own answers are never truncated. For an internal service it forwards nothing.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{Instance, net};
-use crate::{filesystem, job::image::ImageConfig};
+use crate::{bridge, filesystem, job::image::ImageConfig};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const PORT: u16 = 53;
@@ -53,6 +53,10 @@ pub(super) fn listen(instance: &Arc<Instance>, image: Option<&ImageConfig>) -> i
 }
 
 fn upstream(instance: &Instance) -> io::Result<SocketAddr> {
+    if bridge::is_confined(&instance.spec.order) {
+        return Err(io::ErrorKind::NetworkUnreachable.into());
+    }
+
     let mut addresses = instance.spec.order.card.iter().flat_map(|it| &it.addresses);
     let found = addresses.find(|it| it.gateway.is_ipv4()).map(|it| SocketAddr::new(it.gateway, PORT));
     found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into())

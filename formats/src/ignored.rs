@@ -30,7 +30,8 @@ impl Prepared {
     /// keeps getting those files, because it may depend on them.
     pub(crate) fn omit_ignored(&mut self, before: Option<&v1::App>) -> Result<()> {
         let tree = self.package.tree();
-        let has_rules = self.package.kind() == Kind::Files && IGNORE_FILES.iter().any(|name| tree.file(name).is_some());
+        let has_rules =
+            self.package.kind() == Kind::Files && IGNORE_FILES.iter().any(|name| tree.file(name).is_some());
         if !has_rules || before.is_some_and(|app| !app.stated.contains_key(RECORD_KEY)) {
             return Ok(());
         }

@@ -143,7 +143,7 @@ async fn a_database_is_down_with_its_outside_address_and_its_application_is_not(
         let mut resource = Resource::clone(&state.resources[&key]);
         let Spec::Database(database) = &mut resource.spec else { panic!("it is a database") };
         let (external, address) = (Some(ResourceId::from_u128(1)), Some([192, 0, 2, 9].into()));
-        database.outside = Some(Outside { external, address, from: Default::default() });
+        database.outside = Some(Outside { external, address, ..Outside::default() });
         state.resources.insert(key, resource.into());
     }
     set_probes(&city, |it| {

@@ -152,7 +152,9 @@ async fn an_early_purge_is_a_warning() {
 async fn a_project_takes_its_trash_along_only_on_request() {
     let city = FakeCity::risen().await;
     city.post("admin", "/v1/projects", json!({ "name": "brief" })).await.ok();
-    city.post("admin", "/v1/volumes", json!({ "name": "note", "size_mib": 10, "project": "brief" })).await.ok();
+    city.post("admin", "/v1/volumes", json!({ "name": "note", "size_mib": 10, "project": "brief" }))
+        .await
+        .ok();
     city.delete("admin", "/v1/volumes/note?project=brief").await.ok();
 
     city.delete("admin", "/v1/projects/brief").await.problem("in_use");

@@ -200,6 +200,11 @@ fn endpoint(
         users: database.users.clone(),
         follows,
         doors,
+        tls_only: database
+            .outside
+            .as_ref()
+            .filter(|outside| outside.requires_tls)
+            .and_then(|outside| outside.address),
     }
 }
 

@@ -215,6 +215,9 @@ pub struct Outside {
     pub address: Option<Ipv4Addr>,
     /// Source ranges that may connect.
     pub from: BTreeSet<IpRange>,
+    /// Whether clients of this address must encrypt their connections.
+    #[serde(default, with = "Since::<5>")]
+    pub requires_tls: bool,
 }
 
 /// The source from which a database is restored.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,9 @@ pub struct Endpoint {
     /// Where the proxy listens for clients: the tenant routers on this node, each with the database's address
     /// in that router.
     pub doors: BTreeSet<(NetNumber, IpAddr)>,
+    /// The database's public address, if its clients must use TLS.
+    #[serde(default)]
+    pub tls_only: Option<Ipv4Addr>,
 }
 
 impl Endpoint {

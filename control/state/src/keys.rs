@@ -48,9 +48,12 @@ impl State {
     pub(crate) fn objects_with_derived_keys(&self) -> Vec<ResourceId> {
         let mut ids: Vec<ResourceId> = self.compute.vms.keys().map(|vm| ResourceId(vm.0)).collect();
         let of_vms = self.compute.vms.values().map(|vm| &vm.control.stores);
-        let of_trash = self.resources_and_trash_of(Kind::Volume).filter_map(|volume| Some(&volume.deleted_vm()?.stores));
-        let of_volumes = self.storage.volumes.values().filter_map(|status| Some(&status.kept_firmware.as_ref()?.stores));
-        let former_vms = of_vms.chain(of_trash).chain(of_volumes).filter_map(|stores| stores.tpm.inherited_from);
+        let of_trash =
+            self.resources_and_trash_of(Kind::Volume).filter_map(|volume| Some(&volume.deleted_vm()?.stores));
+        let of_volumes =
+            self.storage.volumes.values().filter_map(|status| Some(&status.kept_firmware.as_ref()?.stores));
+        let former_vms =
+            of_vms.chain(of_trash).chain(of_volumes).filter_map(|stores| stores.tpm.inherited_from);
         ids.extend(former_vms.map(|vm| ResourceId(vm.0)));
 
         ids.extend(self.operations.all().flat_map(|it| it.fetched.iter().copied()));

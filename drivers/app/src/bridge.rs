@@ -174,7 +174,10 @@ async fn confine(order: &EnsureInstance, service: &Name, namespace: &str) -> io:
     }
 
     // Replies pass, because a request arrives from its visitor's address.
-    let chain = format!("reach {{ type filter hook output priority 0; ct direction reply accept; {} }}", rules.join(" "));
+    let chain = format!(
+        "reach {{ type filter hook output priority 0; ct direction reply accept; {} }}",
+        rules.join(" ")
+    );
     network::replace_table(namespace, "inet networks", &[chain]).await
 }
 

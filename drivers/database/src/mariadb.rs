@@ -188,6 +188,15 @@ impl MariaDb {
         self.begin_copy().await
     }
 
+    /// Has to run before the first use of a time zone, because the engine caches each zone until it stops.
+    async fn update_time_zones(&self) -> io::Result<()> {
+        let client = format!(
+            "mariadb --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --batch --skip-column-names"
+        );
+        let script = format!("client() {{ {client} \"$@\"; }}\n{}", include_str!("mariadb/time_zones.sh"));
+        self.site.shell(&script, Stdio::null(), Stdio::null()).await
+    }
+
     fn last_words(&self) -> io::Error {
         let log =
             String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
@@ -279,7 +288,10 @@ impl Engine for MariaDb {
         ];
         fs::write(&first, statements.concat())?;
         self.site.own(&first)?;
-        let zones = "mariadb-tzinfo-to-sql --skip-write-binlog /usr/share/zoneinfo >> /data/first.sql";
+        let zones = r#"{
+            mariadb-tzinfo-to-sql --skip-write-binlog /usr/share/zoneinfo &&
+            sed -n "1s/^# version \([0-9a-z]*\).*/ALTER TABLE time_zone COMMENT '\1';/p" /usr/share/zoneinfo/tzdata.zi
+        } >> /data/first.sql"#;
         self.site.shell(zones, Stdio::null(), Stdio::null()).await?;
         let words = [
             "mariadb-install-db",
@@ -338,7 +350,11 @@ impl Engine for MariaDb {
         if mode != Mode::Primary {
             self.binlogs.skip_numbers_if_due()?;
         }
-        self.launch(&[]).await
+        self.launch(&[]).await?;
+        if let Err(error) = self.update_time_zones().await {
+            tracing::warn!(database = %self.site.database, %error, "the time zone tables stay as they are");
+        }
+        Ok(())
     }
 
     async fn prepare_stop(&self) -> io::Result<()> {

@@ -105,7 +105,7 @@ impl MemberHome {
 
     /// Directory that holds diverged transactions until they are uploaded to a backup server.
     pub(crate) fn aside(&self) -> PathBuf {
-        self.dir().join("aside")
+        self.dir().join("diverged")
     }
 
     pub(crate) fn sandbox(&self) -> String {

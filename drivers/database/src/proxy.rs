@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::Pid;
+use rustix::{net::sockopt::ip_original_dst, process::Pid};
 use scp_host::{keepalive::Socket, namespace::Namespace, process};
 use scp_model::{
     NodeId, ResourceId,
@@ -132,7 +132,7 @@ impl Proxy {
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
-                self.serve(id, wanted.parse()?, Box::new(stream)).await
+                serve(&self.route(id, wanted.parse()?), Box::new(stream)).await
             }
             ["logins", patience_ms] => {
                 let patience = Duration::from_millis(patience_ms.parse().map_err(io::Error::other)?);
@@ -242,8 +242,11 @@ impl Proxy {
             tokio::spawn(async move {
                 let _ = stream.set_nodelay(true);
                 let served = async {
+                    // The kernel knows the original address of every connection that it has translated.
+                    let dialled = ip_original_dst(&stream).ok().map(|address| *address.ip());
+                    let route = Route { dialled, ..proxy.route(door.database, door.wanted) };
                     let client = Socket::of(&stream)?.monitor(stream);
-                    proxy.serve(door.database, door.wanted, Box::new(client)).await
+                    serve(&route, Box::new(client)).await
                 };
                 if let Err(error) = served.await {
                     tracing::debug!(database = %door.database, %error, "a client was not served");
@@ -254,20 +257,14 @@ impl Proxy {
 
     fn route(&self, database: ResourceId, wanted: ConnectionKind) -> Route {
         let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
-        Route { database, wanted, way, known, clients, binding: None }
+        Route { database, wanted, way, known, clients, binding: None, dialled: None }
     }
+}
 
-    async fn serve(
-        &self,
-        database: ResourceId,
-        wanted: ConnectionKind,
-        client: Box<dyn Stream>,
-    ) -> io::Result<()> {
-        let route = self.route(database, wanted);
-        match wanted {
-            ConnectionKind::Write | ConnectionKind::Read => session::serve(&route, client).await,
-            ConnectionKind::Follow | ConnectionKind::Copy => pass(&route, client).await,
-        }
+async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<()> {
+    match route.wanted {
+        ConnectionKind::Write | ConnectionKind::Read => session::serve(route, client).await,
+        ConnectionKind::Follow | ConnectionKind::Copy => pass(route, client).await,
     }
 }
 

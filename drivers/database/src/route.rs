@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::Ipv4Addr,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -132,6 +133,8 @@ pub(crate) struct Route {
     pub(crate) clients: Clients,
     /// The binding of the application that connects. Only root on this node can state one.
     pub(crate) binding: Option<Binding>,
+    /// The address to which the client has connected, before the router translated it.
+    pub(crate) dialled: Option<Ipv4Addr>,
 }
 
 impl Route {
@@ -151,6 +154,10 @@ impl Route {
 
     pub(crate) fn certificate(&self) -> Option<Certificate> {
         Certificate::load(&self.way.run, self.database)
+    }
+
+    pub(crate) fn requires_tls(&self) -> bool {
+        self.dialled.is_some() && self.read(|endpoint| endpoint.tls_only).flatten() == self.dialled
     }
 
     /// Takes a slot for a client that has not logged in yet.
@@ -333,7 +340,7 @@ mod tests {
         let (sender, known) = watch::channel(endpoints(None));
         let way = Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me, gate_port: 0 };
         let (wanted, clients) = (ConnectionKind::Write, Clients::default());
-        let route = Route { database, wanted, way, known, clients, binding: None };
+        let route = Route { database, wanted, way, known, clients, binding: None, dialled: None };
         let primary = NodeAddress { node: me, address: [127, 0, 0, 1].into() };
         for (handing_over, expected) in [(None, WAITS_FOR), (Some(primary), SWITCHOVER_WAIT)] {
             let start = Instant::now();

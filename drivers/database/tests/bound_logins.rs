@@ -79,6 +79,7 @@ impl Rig {
             replicas: Vec::new(),
             follows: None,
             doors: [].into(),
+            tls_only: None,
         };
         let (running, pid) = (paths.running(database()), dir.path().join("engine.pid"));
         fs::create_dir(&running).unwrap();

@@ -62,7 +62,8 @@ impl Reader<'_> {
             ..AppService::default()
         };
         let ports = super::ports::read(keys.remove("ports"), report);
-        let mut service = Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
+        let mut service =
+            Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
         dependencies(&mut keys, &mut service, report);
         for item in items(keys.remove("cap_add")) {
             let name = item.text().unwrap_or_default().to_uppercase();
@@ -139,8 +140,10 @@ fn joined(networks: &Map) -> impl Iterator<Item = &str> {
 
 /// Notes in each service which others share no network with it. `managed` has the ports of the services that become managed databases.
 pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTreeMap<String, u16>) {
-    let entry = |name: &String| managed.get(name).map_or_else(|| name.clone(), |port| format!("{name}:{port}"));
-    let all: Vec<(String, BTreeSet<String>)> = services.iter().map(|(name, service)| (entry(name), service.networks.clone())).collect();
+    let entry =
+        |name: &String| managed.get(name).map_or_else(|| name.clone(), |port| format!("{name}:{port}"));
+    let all: Vec<(String, BTreeSet<String>)> =
+        services.iter().map(|(name, service)| (entry(name), service.networks.clone())).collect();
 
     for service in services.values_mut() {
         let apart = all.iter().filter(|(_, networks)| networks.is_disjoint(&service.networks));

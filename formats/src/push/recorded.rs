@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 use scp_client::v1;
 use scp_model::app::Program;
 
-use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, detect::index::quoted, ignored::RECORD_KEY};
+use crate::{
+    Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, detect::index::quoted,
+    ignored::RECORD_KEY,
+};
 
 /// The settings that `--reset` takes.
 pub const RESETTABLE: [&str; 16] = [
@@ -77,8 +80,12 @@ impl Record {
 
     /// A summary for the output of a push.
     pub fn summary(&self) -> Option<String> {
-        let mut keys: Vec<&str> =
-            self.kept.keys().map(|key| table(key)).filter(|key| !["shared", RECORD_KEY].contains(key)).collect();
+        let mut keys: Vec<&str> = self
+            .kept
+            .keys()
+            .map(|key| table(key))
+            .filter(|key| !["shared", RECORD_KEY].contains(key))
+            .collect();
         keys.dedup();
         let first = keys.first()?;
         Some(format!(

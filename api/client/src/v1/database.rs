@@ -119,6 +119,9 @@ pub struct DatabaseOutside {
     pub address: String,
     /// Source ranges from which clients may connect.
     pub allow: Vec<String>,
+    /// Whether clients of this address must use TLS.
+    #[serde(default)]
+    pub requires_tls: bool,
 }
 
 /// Requests external access to a database, at an address of its own.
@@ -132,6 +135,10 @@ pub struct DatabasePublic {
     /// database is public already, in which case an empty list changes nothing.
     #[serde(default)]
     pub allow: Vec<String>,
+    /// Whether clients of the public address must use TLS. When absent, a database that becomes public requires it, and one that is
+    /// public keeps its setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_tls: Option<bool>,
 }
 
 /// A member's current activity.

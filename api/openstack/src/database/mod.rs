@@ -158,10 +158,11 @@ impl Access {
     /// currently allowed CIDRs if the instance is already public.
     fn public(self, before: Option<Vec<String>>) -> Result<Option<v1::DatabasePublic>> {
         if self.is_public.unwrap_or(before.is_some()) {
-            // Trove admits everybody unless it is given ranges.
+            // Trove admits everybody unless it is given ranges, and also clients without TLS.
+            let requires_tls = before.is_none().then_some(false);
             let ranges = self.allowed_cidrs.or(before).filter(|ranges| !ranges.is_empty());
             let allow = ranges.unwrap_or_else(|| vec![scp_model::network::IpRange::ALL_IPV4.to_string()]);
-            return Ok(Some(v1::DatabasePublic { external_network: None, allow }));
+            return Ok(Some(v1::DatabasePublic { external_network: None, allow, requires_tls }));
         }
         match self.allowed_cidrs.is_some_and(|ranges| !ranges.is_empty()) {
             true => Err(Fault::unsupported("allowed_cidrs for an instance that is not public")),

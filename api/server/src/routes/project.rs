@@ -146,7 +146,11 @@ fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Qu
     responses(
         (status = 204),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn delete(mut call: Call, Path(project): Path<String>, Params(query): Params<v1::ProjectDeleteQuery>) -> Answer {
+pub(crate) async fn delete(
+    mut call: Call,
+    Path(project): Path<String>,
+    Params(query): Params<v1::ProjectDeleteQuery>,
+) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }

@@ -325,15 +325,28 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
     };
     let (name, mut refused) = (&target.login.database, Vec::new());
     for setting in settings {
-        let statement = match target.login.engine {
-            Engine::Postgres => format!("ALTER DATABASE \"{name}\" SET {setting}"),
-            Engine::MariaDb => format!("ALTER DATABASE `{name}` {setting}"),
+        let is_set = match target.login.engine {
+            Engine::Postgres => set_default(target, &setting)?,
+            Engine::MariaDb => target.attempt(&format!("ALTER DATABASE `{name}` {setting}"))?,
         };
-        if !target.attempt(&statement)? {
+        if !is_set {
             refused.push(setting.trim_end_matches(';').to_owned());
         }
     }
     Ok(refused)
+}
+
+/// Sets a default of a PostgreSQL database, given as `NAME TO VALUE`. Returns whether the engine has accepted it.
+pub(super) fn set_default(target: &Target, setting: &str) -> Result<bool> {
+    if target.attempt(&format!("ALTER DATABASE \"{}\" SET {setting}", target.login.database))? {
+        return Ok(true);
+    }
+
+    // An application's own settings, whose names have a dot, need a routine of the platform.
+    let name = setting.split(' ').next().unwrap_or_default().trim_matches('"');
+    let is_own = name.contains('.') && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.".contains(c));
+    let setting = setting.trim_end_matches(';');
+    Ok(is_own && target.attempt(&format!("SET {setting}; SELECT pg_catalog.scp_keep_setting('{name}')"))?)
 }
 
 fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -> Result<Vec<String>> {

@@ -94,8 +94,7 @@ impl Import<'_> {
     pub(super) fn adopt_settings(&self, report: &Report) -> Result<()> {
         let login = self.target.login;
         for (name, setting) in &report.settings {
-            let is_set =
-                self.target.attempt(&format!("ALTER DATABASE \"{}\" SET {setting}", login.database))?;
+            let is_set = super::load::set_default(self.target, setting)?;
             self.target.context.say(&match is_set {
                 true => format!("  kept: the setting {name:?}"),
                 false => format!("warning: {} cannot take the dump's setting {name:?}", login.title()),

@@ -341,7 +341,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 locale: locale.clone(),
                 durability: if *is_async { Durability::Local } else { synchronous },
                 network: network.clone(),
-                public: public.then(|| DatabasePublic { external_network: None, allow: allow.clone() }),
+                public: public.then(|| DatabasePublic { allow: allow.clone(), ..DatabasePublic::default() }),
                 password: new_password(),
                 encrypted: unencrypted.then_some(false),
                 ..DatabaseCreate::default()

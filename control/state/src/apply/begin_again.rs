@@ -126,8 +126,7 @@ impl State {
             contents: Contents::Equal,
             ..VolumeStatus::default()
         };
-        self.storage.volumes =
-            self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
+        self.storage.volumes = self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
         let lost = |status: &DatabaseStatus| DatabaseStatus {
             term: status.term,
             since,

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use scp_model::{
     Epoch, EventKind, ImageId, Level, NodeId, Subject, Unit, VmId,
     hardware::{
-        BootDevice, CdDrive, FirmwareStore, FirmwareStores, Hardware, HardwareChange, KeptFirmware, STORE_BYTES_MAX,
-        StoreKind,
+        BootDevice, CdDrive, FirmwareStore, FirmwareStores, Hardware, HardwareChange, KeptFirmware,
+        STORE_BYTES_MAX, StoreKind,
     },
     holding::Holding,
     image::{Firmware, ImageFormat},
@@ -162,7 +162,12 @@ impl Change<'_> {
         for kind in [StoreKind::Variables, StoreKind::Tpm] {
             // The passphrase was wrapped with the key that the VM has now.
             let inherited_from = vm.control.stores.get(kind).inherited_from;
-            let store = FirmwareStore { serial: self.index, epoch: Epoch(0), inherited_from, ..stores.get(kind).clone() };
+            let store = FirmwareStore {
+                serial: self.index,
+                epoch: Epoch(0),
+                inherited_from,
+                ..stores.get(kind).clone()
+            };
             let bytes = store.contents.0.len() + store.passphrase.as_ref().map_or(0, |it| it.0.len());
             if store.contents.0.is_empty() {
                 self.reset_store(vm.id, kind);

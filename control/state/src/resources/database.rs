@@ -149,11 +149,11 @@ fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<O
     let given =
         before.filter(|before| asked.external.is_none_or(|external| Some(external) == before.external));
     if let Some(given) = given {
-        return Ok(Outside { from: asked.from.clone(), ..given.clone() });
+        return Ok(Outside { external: given.external, address: given.address, ..asked.clone() });
     }
     let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
     let address = free_address(state, external, asked.address)?;
-    Ok(Outside { external: Some(external), address: Some(address), from: asked.from.clone() })
+    Ok(Outside { external: Some(external), address: Some(address), ..asked.clone() })
 }
 
 fn addresses(state: &State, network: Option<ResourceId>) -> Result<BTreeSet<std::net::IpAddr>, Rejection> {

@@ -257,17 +257,27 @@ impl Vaults {
         name: &str,
         path: &Path,
     ) -> io::Result<()> {
-        let mut zstd = Command::from(scp_host::priority::background("zstd"));
-        zstd.args(["-qc", "--"]).arg(path).stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true);
-        let mut zstd = zstd.spawn()?;
-        let mut from = zstd.stdout.take().ok_or_else(|| io::Error::other("zstd writes nothing"))?;
-        // Wait for zstd in a separate task, because `ended` is polled only after all of zstd's output has
-        // been read. If the upload fails, the closed pipe ends zstd.
-        let exit = tokio::spawn(program::wait(zstd, Limit::PROGRESS));
-        let ended = async {
-            if exit.await??.status.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
+        let mut to = self.ask(place, id, &["put", name]).await?;
+        let zstd = Command::from(scp_host::priority::background("zstd"));
+        let sent = seal_log(zstd, keys, name, path, &mut to).await;
+        is_kept(to, sent).await
+    }
+
+    /// Stores a file that is encrypted already.
+    pub(super) async fn put_sealed(
+        &self,
+        place: NodeAddress,
+        id: ResourceId,
+        name: &str,
+        from: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<()> {
+        let mut to = self.ask(place, id, &["put", name]).await?;
+        let sent = async {
+            tokio::io::copy(from, &mut to).await?;
+            to.flush().await
         };
-        self.put(place, id, keys, name, &mut from, ended).await
+        let sent = sent.await;
+        is_kept(to, sent).await
     }
 
     pub(super) async fn get(
@@ -295,18 +305,32 @@ impl Vaults {
         to: NodeAddress,
     ) -> io::Result<()> {
         let mut from = Paced::new(self.ask(from, id, &["get", name]).await?);
-        let mut to = self.ask(to, id, &["put", name]).await?;
-        let sent = async {
-            tokio::io::copy(&mut from, &mut to).await?;
-            to.flush().await
-        };
-        let sent = sent.await;
-        is_kept(to, sent).await
+        self.put_sealed(to, id, name, &mut from).await
     }
 
     pub(super) async fn remove(&self, place: NodeAddress, id: ResourceId, name: &str) -> io::Result<()> {
         self.ask(place, id, &["remove", name]).await.map(drop)
     }
+}
+
+/// Compresses a log and encrypts it, as a vault stores it under `name`.
+pub(super) async fn seal_log(
+    mut zstd: Command,
+    keys: BackupKeys,
+    name: &str,
+    path: &Path,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    zstd.args(["-qc", "--"]).arg(path).stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true);
+    let mut zstd = zstd.spawn()?;
+    let mut from = zstd.stdout.take().ok_or_else(|| io::Error::other("zstd writes nothing"))?;
+
+    // Wait for zstd in a separate task, because `ended` is polled only after all of zstd's output has
+    // been read. If the upload fails, the closed pipe ends zstd.
+    let exit = tokio::spawn(program::wait(zstd, Limit::PROGRESS));
+    let ended =
+        async { if exit.await??.status.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) } };
+    sealed::seal(&keys.current, name, &mut from, to, ended).await.map(drop)
 }
 
 async fn is_kept(mut by: Box<dyn Stream>, sent: io::Result<()>) -> io::Result<()> {

@@ -251,8 +251,13 @@ impl Member {
             }
             let left = vitals.while_working(SHUTDOWN_TIMEOUT, engine.left_over()).await;
             let left = left.unwrap_or_else(|| Err(io::Error::other("the primary does not answer")));
-            match left.and_then(|left| left.map_or(Ok(()), |left| aside::put_by(&self.place.aside(), &left)))
-            {
+            let keys = site.backup_keys();
+            let saved = match left {
+                Ok(Some(left)) => aside::put_by(&self.place.aside(), keys, &left).await,
+                Ok(None) => Ok(()),
+                Err(error) => Err(error),
+            };
+            match saved {
                 Ok(()) => return Ok(()),
                 Err(error) if is_last => {
                     tracing::error!(%database, %error, "what only a former primary had is gone");

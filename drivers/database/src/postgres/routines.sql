@@ -57,3 +57,24 @@ BEGIN
 END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_restrict_role(name, name);
+
+-- Makes the session's value of an application's own setting, such as app.tenant, the database's default. PostgreSQL reserves that for
+-- superusers, because the name might belong to a library that is not loaded yet, so the names of all libraries are refused.
+CREATE FUNCTION pg_catalog.scp_keep_setting(setting_name text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    prefix text := substring(lower(setting_name) FROM '^([a-z0-9_]+)\.');
+BEGIN
+    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR prefix IS NULL OR prefix ~ '^(scp|pg)(_|$)'
+        OR EXISTS (SELECT FROM pg_settings WHERE lower(name) ^@ (prefix || '.'))
+        OR EXISTS (
+            SELECT FROM pg_config, pg_ls_dir(setting) file, substring(lower(file) FROM '^([a-z0-9_]+).*\.so$') library
+            WHERE name = 'PKGLIBDIR' AND (prefix ^@ library OR library ^@ (prefix || '_'))
+        )
+    THEN
+        RAISE insufficient_privilege;
+    END IF;
+    EXECUTE format('ALTER DATABASE %I SET %I FROM CURRENT', current_database(), setting_name);
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_keep_setting(text);

@@ -33,6 +33,7 @@ pub async fn conversation(bytes: &[u8]) -> bool {
         known: tokio::sync::watch::channel(Arc::default()).1,
         clients: Clients::default(),
         binding: None,
+        dialled: None,
     };
     let turns: Vec<&[u8]> = bytes.split(|byte| *byte == TURN).collect();
     let side =

@@ -91,6 +91,14 @@ pub(crate) async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<
     served
 }
 
+/// The reason for refusing a client without TLS. `options` are the ways to turn it on.
+fn tls_required(options: &str) -> String {
+    format!(
+        "the public address of this database requires TLS: connect with {options}. For clients that cannot, its owner can run: \
+         scpctl db public NAME --require-tls false"
+    )
+}
+
 async fn logged_in<T>(
     route: &Route,
     leads: Leads,

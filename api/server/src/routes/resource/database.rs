@@ -116,7 +116,8 @@ fn outside(
     } else {
         ranges(&asked.allow, "public.allow", invalid)?
     };
-    Some(Outside { external, address: None, from })
+    let by_default = before.map_or(look.state.level >= Level::FIFTH, |before| before.requires_tls);
+    Some(Outside { external, address: None, from, requires_tls: asked.requires_tls.unwrap_or(by_default) })
 }
 
 /// The engine's product name, with the version on the primary's node.
@@ -225,7 +226,11 @@ impl Served for Database {
             encryption: encryption::of_database(state, resource.id, self),
             public: self.outside.as_ref().and_then(|outside| {
                 let allow = outside.from.iter().map(ToString::to_string).collect();
-                Some(v1::DatabaseOutside { address: outside.address?.to_string(), allow })
+                Some(v1::DatabaseOutside {
+                    address: outside.address?.to_string(),
+                    allow,
+                    requires_tls: outside.requires_tls,
+                })
             }),
         }
     }

@@ -16,6 +16,9 @@ pub enum Changed {
         /// External network that the address is in [default: any that has a free one]
         #[arg(long, value_name = "NETWORK")]
         external_network: Option<String>,
+        /// Whether clients of the public address must use TLS [default: true, or as it is if it is public already]
+        #[arg(long, value_name = "BOOL")]
+        require_tls: Option<bool>,
     },
     /// Remove its public address: only VMs of its project reach it then
     Private {
@@ -103,9 +106,9 @@ impl Changed {
     pub fn order(&self) -> (&str, DatabaseChange) {
         let mut change = DatabaseChange::default();
         let name = match self {
-            Self::Public { name, allow, external_network } => {
+            Self::Public { name, allow, external_network, require_tls } => {
                 let (external_network, allow) = (external_network.clone(), allow.clone());
-                change.public = Some(DatabasePublic { external_network, allow });
+                change.public = Some(DatabasePublic { external_network, allow, requires_tls: *require_tls });
                 name
             }
             Self::Private { name } => {

@@ -135,7 +135,8 @@ fn paused_events(database: &Database, name: &str) -> String {
 }
 
 fn outside(public: &DatabaseOutside, port: u16) -> String {
-    format!("{}:{port}, for {}", public.address, public.allow.join(", "))
+    let tls = if public.requires_tls { "only with TLS" } else { "also without TLS" };
+    format!("{}:{port}, for {}, {tls}", public.address, public.allow.join(", "))
 }
 
 fn set_aside(all: &[DatabaseAside], name: &str) -> String {

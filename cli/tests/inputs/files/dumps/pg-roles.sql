@@ -3,6 +3,7 @@ CREATE DATABASE registry WITH TEMPLATE = template0 ENCODING = 'UTF8' LOCALE_PROV
 ALTER DATABASE registry OWNER TO oldapp;
 ALTER DATABASE registry SET "TimeZone" TO 'Europe/Stockholm';
 ALTER DATABASE registry SET "DateStyle" TO 'ISO, DMY';
+ALTER DATABASE registry SET "app.tenant" TO 'town hall';
 ALTER ROLE oldapp IN DATABASE registry SET search_path TO 'archive', 'public';
 \connect registry
 SELECT pg_catalog.set_config('search_path', '', false);

@@ -22,7 +22,7 @@ use crate::{
     gate::Gate,
     route::Route,
     session::{
-        Ends, Protocol, bytes_at, malformed,
+        Ends, Protocol, bytes_at, malformed, tls_required,
         wire::{LOGIN_BYTES, Wire},
         xor, zero_ended,
     },
@@ -31,6 +31,7 @@ use crate::{
 const METHOD: &[u8] = b"mysql_native_password";
 const ACCESS_DENIED: u16 = 1045;
 const UNKNOWN_DATABASE: u16 = 1049;
+const INSECURE_TRANSPORT: u16 = 3159;
 
 /// Capability flags. The upper 32 bits are specific to MariaDB.
 const WITH_DATABASE: u64 = 1 << 3;
@@ -139,6 +140,13 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     if capabilities(&bytes_at::<32>(&packet, 4)?, IN_ANSWER) & TLS != 0 {
         client.encrypt(&certificate.ok_or_else(malformed)?).await?;
         packet = next(client).await?;
+    } else if route.requires_tls() {
+        let why = tls_required(
+            "--ssl, sslMode=verify-ca for JDBC, or MYSQLI_CLIENT_SSL or PDO::MYSQL_ATTR_SSL_CA for PHP",
+        );
+        let error = [&[ERROR][..], &INSECURE_TRANSPORT.to_le_bytes(), b"#08004", why.as_bytes()].concat();
+        put(&mut client.output, packet[3].wrapping_add(1), &[&error]);
+        return Err(io::ErrorKind::PermissionDenied.into());
     }
     let hello = Hello::parse(&packet)?;
     let (mut proof, mut number) = (hello.proof.to_vec(), packet[3].wrapping_add(1));

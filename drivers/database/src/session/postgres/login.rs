@@ -14,7 +14,7 @@ use crate::{
     postgres::users::former_role,
     route::Route,
     session::{
-        Ends, Protocol, bytes_at, malformed,
+        Ends, Protocol, bytes_at, malformed, tls_required,
         wire::{LOGIN_BYTES, Wire},
         zero_ended,
     },
@@ -47,6 +47,10 @@ pub(super) struct Login {
 
 pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
     let (mut parameters, certificate) = greet(ends, route).await?;
+    if certificate.is_none() && route.requires_tls() {
+        return Err(refuse(ends, b"28000", &tls_required("sslmode=require")));
+    }
+
     let offered_user = parameters.remove(&b"user"[..]).unwrap_or_default();
     let name = parameters.entry(b"database".into()).or_insert_with(|| offered_user.clone());
     let name = String::from_utf8_lossy(name).into_owned();

@@ -207,7 +207,8 @@ async fn use_snapshot(
 
 /// Plans the volumes, the boot disk first. Also sets the VM's firmware, if only its image specifies one.
 fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<NewVolume>, Problem> {
-    let (v1::VmImport { vm, disks, disabled_ports, .. }, mut invalid) = (body, Invalid::default());
+    let v1::VmImport { vm, disks, disabled_ports, .. } = body;
+    let mut invalid = Invalid::default();
     let has_disk = !vm.image.is_empty() || vm.ephemeral_disk || vm.disk_mib.is_some();
     let has_volumes = vm.boot_volume.is_some() || !vm.volumes.is_empty();
     invalid.check(!has_disk && !has_volumes, "vm", "has only the disks that `disks` lists");

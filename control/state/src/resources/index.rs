@@ -89,7 +89,18 @@ impl ResourceIndex {
             self.made_for.insert((vm, key));
         }
         self.hosts.extend(hosts_of(resource));
-        let is_new = match &resource.spec {
+
+        if self.claim_unique_values(resource) {
+            Ok(())
+        } else {
+            Err(format!("something of {key} is given to another one, too"))
+        }
+    }
+
+    /// Indexes a resource's numbers, addresses and names. Returns whether all were free.
+    fn claim_unique_values(&mut self, resource: &Resource) -> bool {
+        let key = resource.key();
+        match &resource.spec {
             Spec::Network(network) => is_new(&mut self.numbers, network.number, key),
             Spec::Router(router) => is_new(&mut self.numbers, router.number, key),
             Spec::Subnet(subnet) => {
@@ -130,8 +141,7 @@ impl ResourceIndex {
             }
             Spec::AppSettings(settings) => is_new(&mut self.floating, settings.address, key.id),
             spec => is_new(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
-        };
-        if is_new { Ok(()) } else { Err(format!("something of {key} is given to another one, too")) }
+        }
     }
 
     pub fn remove(&mut self, resource: &Resource) {

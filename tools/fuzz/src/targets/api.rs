@@ -297,7 +297,8 @@ fn binary_request(bytes: &[u8]) -> bool {
 }
 
 fn binary_seeds() -> Seeds {
-    let (request, id) = (RequestId::from_u128(1), KeypairId::from_u128(2));
+    let request = RequestId::from_u128(1);
+    let id = KeypairId::from_u128(2);
     let public_key = seeds::text("cli/tests/inputs/files/keys/good.pub").trim().to_owned();
     let keypair = native::NewKeypair { id, project: DEFAULT, name: name("rui"), public_key };
     let asks = [

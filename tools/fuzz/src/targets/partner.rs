@@ -48,7 +48,8 @@ pub static OURS: LazyLock<City> = LazyLock::new(|| City::new("agueda", 1));
 
 impl City {
     fn new(text: &str, number: u128) -> Self {
-        let (id, name) = (CityId::from_u128(number), name(text));
+        let id = CityId::from_u128(number);
+        let name = name(text);
         let authority = Authority::create(id, &name, NOW).expect("an authority is created");
         let key = NodeKey::generate().expect("a key is generated");
         let subject = Subject { public_key: key.public_key(), name: name.clone(), addresses: Vec::new() };

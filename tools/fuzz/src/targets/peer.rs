@@ -67,7 +67,8 @@ fn stream_seeds() -> Seeds {
 
 /// News, an ambassador's word, and the start of an exchange in plain and in compressed form.
 fn gossip_seeds() -> Seeds {
-    let (version, facts) = ((1_u64, 7_u64), BTreeMap::from([("load", "3")]));
+    let version = (1_u64, 7_u64);
+    let facts = BTreeMap::from([("load", "3")]);
     let news =
         [&[4, 254, 0, 0, 0, 0, 0, 0, 0, 0][..], &payload(&(0_u32, NodeId(1), version, &facts))].concat();
     let word = BASE64.encode(&payload(&(true, version, &facts)));

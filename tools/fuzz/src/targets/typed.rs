@@ -61,7 +61,8 @@ pub const TARGET: Target = Target {
 fn schedule(text: &str) -> bool {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let Ok(schedule) = cron::split_zone(text).1.parse::<Schedule>() else { return false };
-    let (after, now) = (Timestamp(20_000 * DAY_MS), Timestamp(20_002 * DAY_MS));
+    let after = Timestamp(20_000 * DAY_MS);
+    let now = Timestamp(20_002 * DAY_MS);
     let zone = Offsets { changed_at: Timestamp(20_001 * DAY_MS), before_s: 7200, after_s: 3600 };
 
     let due = schedule.last_due_in(zone, after, now);
@@ -136,7 +137,8 @@ fn cloud_init(bytes: &[u8]) -> bool {
 /// A certificate and a key, in PEM, DER and PFX.
 fn certificate_seeds() -> Seeds {
     let issued = rcgen::generate_simple_self_signed(["town.example".to_owned()]).expect("the name is valid");
-    let (certificate, key) = (issued.cert.der().to_vec(), issued.signing_key.serialize_der());
+    let certificate = issued.cert.der().to_vec();
+    let key = issued.signing_key.serialize_der();
 
     let chain = p12_keystore::PrivateKeyChain::new(
         "town",

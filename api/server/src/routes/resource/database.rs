@@ -20,7 +20,7 @@ use axum::{
 };
 use scp_cluster::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
-    Command, Digest, Kind, Level, Name, ResourceId, Resources, Subject, Timestamp,
+    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
@@ -150,6 +150,22 @@ fn obstacle(state: &State, id: ResourceId, database: &Database, status: &Databas
     })
 }
 
+fn member_view(state: &State, node: NodeId, member: &Member) -> v1::DatabaseMember {
+    v1::DatabaseMember {
+        node: node_reference(state, node),
+        phase: phase(member.phase).into(),
+        since: member.since.into(),
+        confirmed: member.is_confirmed,
+        up: state.nodes.get(&node).is_some_and(|node| node.is_up()),
+        message: member.message.clone(),
+        lag_s: member.health.lag_s,
+        waiting_commits: member.health.waiting_commits,
+        oom_kills: member.health.oom_kills,
+        write_error: member.health.write_error.clone(),
+        needs_restart: member.health.needs_restart,
+    }
+}
+
 impl Served for Database {
     type View = v1::Database;
     type Create = v1::DatabaseCreate;
@@ -157,19 +173,7 @@ impl Served for Database {
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let status = state.storage.databases.get(&resource.id).cloned().unwrap_or_default();
-        let members = status.members.iter().map(|(node, member)| v1::DatabaseMember {
-            node: node_reference(state, *node),
-            phase: phase(member.phase).into(),
-            since: member.since.into(),
-            confirmed: member.is_confirmed,
-            up: state.nodes.get(node).is_some_and(|node| node.is_up()),
-            message: member.message.clone(),
-            lag_s: member.health.lag_s,
-            waiting_commits: member.health.waiting_commits,
-            oom_kills: member.health.oom_kills,
-            write_error: member.health.write_error.clone(),
-            needs_restart: member.health.needs_restart,
-        });
+        let members = status.members.iter().map(|(node, member)| member_view(state, *node, member));
         let former = |it: &FormerVersion| v1::DatabaseFormerVersion {
             version: it.version.clone(),
             until: it.until.into(),

@@ -219,7 +219,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
             .collect(),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
-        kept_moments: line.number("kept").map(scp_model::Timestamp).into_iter().collect(),
+        kept_moments: line.number("kept").map(Timestamp).into_iter().collect(),
         ..Database::new(engine(line), members, resources, secret)
     }
 }

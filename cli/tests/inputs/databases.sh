@@ -27,6 +27,15 @@ client() {
 }
 sql() { echo "$2" | client "$1" "${@:3}"; }
 
+publish() { scpctl db public "$1" --allow 0.0.0.0/0 "${@:2}" --output json | jq -er .public.address >"$1.address"; }
+# at_public_address DATABASE [OPTION]: logs in there, with the client's defaults.
+at_public_address() {
+    case $1 in
+        pg) PGPASSWORD=$(cat pg.password) psql -qAt -c 'SELECT 1' "host=$(cat pg.address) user=pg connect_timeout=3 ${2:-}" ;;
+        my) MYSQL_PWD=$(cat my.password) mariadb -BN --connect-timeout=3 -h "$(cat my.address)" -u my -e 'SELECT 1' "${@:2}" ;;
+    esac
+}
+
 # session DATABASE NAME SQL: says that in a connection that stays open. Prints the answer; fails with "closed" if the client ended.
 session() {
     local it="$1-$2" mark="mark-$RANDOM"

@@ -14,6 +14,8 @@ logged() { until scpctl vm log "$1" 2>/dev/null | grep -aq -- "$2"; do sleep 1; 
 
 domain() { virsh dumpxml "$(virsh list --name)"; }
 node_of_vm() { scpctl vm show "$1" | awk '$1 == "node" { print $2 }'; }
+# tpms_made: how many new TPMs this server has set up. It fails if there is none.
+tpms_made() { cat /var/log/swtpm/libvirt/qemu/*.log | grep -c 'Starting vTPM manufacturing'; }
 tpm_has() { grep -rqaF "$1" /var/lib/libvirt/swtpm; }
 
 # lose_server: this server's guests end without warning, and it is cut off.

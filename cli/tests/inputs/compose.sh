@@ -56,6 +56,12 @@ service_reaches() { at_terminal "scpctl app run desk --service $1 --tty -- 'nc -
 # task_reaches SERVICE HOST:PORT...: prints those that a task of the service reaches.
 task_reaches() { scpctl app run desk --service "$1" -- "echo reached: \$(for it in ${*:2}; do nc -w 2 \${it%:*} \${it#*:} </dev/null >/dev/null 2>&1 && echo \$it; done) ."; }
 
+# is_dns_forwarded SERVICE: whether the project's name server answers a query over TCP for db.default.internal, which the answer repeats.
+is_dns_forwarded() {
+    local query='\0\045id\1\0\0\1\0\0\0\0\0\0\2db\7default\010internal\0\0\1\0\1'
+    scpctl app run desk --service "$1" -- "(printf '$query'; sleep 1) | nc 127.0.0.11 53 | grep -c default; true" | grep -q '^1'
+}
+
 # desk_logins PASSWORD...: logs in to the database from a service with each password of eight characters, and prints the texts of the answers.
 desk_logins() {
     local messages='\0\0\0\044\0\3\0\0user\0desk\0database\0tickets\0\0p\0\0\0\015%s\0X\0\0\0\4'

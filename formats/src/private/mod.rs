@@ -82,11 +82,18 @@ pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
     let start = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
     let first_word = start.trim_start_matches('\u{feff}').trim_start();
     match () {
-        () if first_word.starts_with("<?php") || start.starts_with("#!/") => Some(Private::Script),
+        () if starts_php(first_word) || start.starts_with("#!/") => Some(Private::Script),
         () if has_rows(&start) => Some(Private::Dump),
         () if password::is_in_settings(name, head) => Some(Private::Password),
         () => by_marks(head),
     }
+}
+
+/// Recognises PHP's opening tags, also the short ones. Those of XML, such as `<?xml`, continue with a name.
+fn starts_php(text: &str) -> bool {
+    let Some(rest) = text.strip_prefix("<?") else { return false };
+    rest.get(..3).is_some_and(|word| word.eq_ignore_ascii_case("php"))
+        || !rest.starts_with(char::is_alphabetic)
 }
 
 /// Recognises databases, keys, and the output of dump programs.

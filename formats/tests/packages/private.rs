@@ -84,6 +84,10 @@ fn archives_scripts_and_settings_are_private_by_their_content() {
         ),
         (r"site p; put p/a.rar 'Rar!\032'", "denied: [a.rar] & cannot be checked"),
         (
+            r#"site p; put p/short.lib '<? $a = 1;'; put p/feed.rdf '<?xml version="1.0"?>'"#,
+            "denied: [short.lib] & a script",
+        ),
+        (
             "site p; put p/old.php5 x; put p/cgi-bin/form '#!/bin/perl'",
             "cgi-bin/form: it looks like a script & nor is old.php5",
         ),

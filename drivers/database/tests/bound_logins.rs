@@ -140,7 +140,7 @@ impl Rig {
         };
         let name = |name: &str| LoginAttempt { login: None, name: Some(name.into()) };
         let mut accepted = Logins::default();
-        [attempt("root", "stated"), attempt("open", ""), name("town")]
+        [attempt("root", "stated"), attempt("open", ""), attempt("app", "former"), name("town")]
             .into_iter()
             .for_each(|part| accepted.add(part));
         let unknown = [attempt("root", "wrong"), attempt("early", "bird"), name("town_test")].into();
@@ -163,6 +163,7 @@ impl Rig {
             ("U=blog P=typed D=blog", "CREATE TABLE t (n int)", true),
             ("U=blog P=typed D=blog", "SELECT * FROM t", true),
             ("U=root P=stated D=town", "SELECT * FROM t", true),
+            ("U=app P=former D=town", "SELECT * FROM t", true),
             ("U=open P= D=shop", "SELECT * FROM t", true),
             (own.as_str(), "SELECT * FROM t", true),
             ("U=early P=bird D=town", "SELECT 1", false),

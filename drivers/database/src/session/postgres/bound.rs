@@ -26,17 +26,33 @@ const COUNT_TABLES: &[u8] = b"SELECT pg_catalog.count(*) FROM pg_catalog.pg_clas
     WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.objid = c.oid AND d.deptype = 'e')";
 
+fn is_stated(gate: &Gate, user: &str) -> bool {
+    gate.accepted().logins.iter().any(|login| login.user == user)
+}
+
+/// Whether a client may have another password than the binding's. With `--db-user`, the application's files can state the binding's
+/// own user, with the password that it had on the old server.
+pub(super) async fn may_be_foreign(gate: &mut Gate, user: &str) -> bool {
+    if gate.check().accepts_any() || gate.binding.user.as_str() != user {
+        return true;
+    }
+    // No file states the user that a push has made up, so its connections wait for no search.
+    if !user.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-').ends_with("-app") {
+        gate.await_scan().await;
+    }
+    is_stated(gate, user)
+}
+
 /// Requests the client's password, unless the user is stated without one. Such a client may be unable to send any.
 pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> io::Result<Vec<u8>> {
-    let is_stated = |gate: &Gate| gate.accepted().logins.iter().any(|login| login.user == user);
-    if !is_stated(gate) {
+    if !is_stated(gate, user) {
         gate.await_scan().await;
     }
 
     let without_password = ClientLogin::new(user, &[]);
     let is_needed = match gate.check() {
         LoginCheck::Any => false,
-        LoginCheck::Observed if !is_stated(gate) => false,
+        LoginCheck::Observed if !is_stated(gate, user) => false,
         LoginCheck::Observed | LoginCheck::Installer | LoginCheck::Strict => {
             !gate.accepted().logins.contains(&without_password)
         }

@@ -102,13 +102,16 @@ struct Identity {
 async fn identify(
     client: &mut Wire,
     route: &Route,
-    gate: Option<&mut Gate>,
+    mut gate: Option<&mut Gate>,
     user: &str,
     certificate: Option<&[u8]>,
 ) -> io::Result<Option<Identity>> {
     let as_offered = |proven| Identity { user: user.to_owned(), proven, unverified: None };
-    let Some(gate) = gate.filter(|gate| gate.check().accepts_any() || gate.binding.user.as_str() != user)
-    else {
+    let is_checked = match gate.as_deref_mut() {
+        Some(gate) => bound::may_be_foreign(gate, user).await,
+        None => false,
+    };
+    let (Some(gate), true) = (gate, is_checked) else {
         return Ok(authenticate(client, &verifiers(route, user), certificate).await?.map(as_offered));
     };
 
@@ -122,8 +125,9 @@ async fn identify(
     }
 
     let bound_user = gate.binding.user.to_string();
+    let is_own_login = bound_user == user && gate.check().accepts_any();
     let unverified =
-        gate.foreign_login(logins::ClientLogin::new(user, &password)).filter(|_| bound_user != user);
+        if is_own_login { None } else { gate.foreign_login(logins::ClientLogin::new(user, &password)) };
     let proven = scram::check_password(&gate.binding.password, &verifiers(route, &bound_user));
     Ok(proven.map(|proven| Identity { user: bound_user, proven, unverified }))
 }

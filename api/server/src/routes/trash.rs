@@ -210,6 +210,10 @@ fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
         ))
     } else if problem.code == Code::NoRoom.text() {
         problem.remedy(format!("Delete or shrink something on that server, then: scpctl trash restore {id}"))
+    } else if problem.invalid.iter().any(|invalid| invalid.field == "persistent_share") {
+        problem.remedy(format!(
+            "Delete the application that has taken its files over, then: scpctl trash restore {id}"
+        ))
     } else {
         problem
     }

@@ -14,6 +14,7 @@
 //! Uncompressed SQL without a known header cannot be recognised as truncated if it was cut between two statements.
 
 mod container;
+mod definers;
 mod ending;
 mod grants;
 mod large;
@@ -42,7 +43,8 @@ pub use self::container::{read as unpack, read_from as unpack_from};
 pub use self::grants::{Account, Object};
 pub use self::program::{ROOTS, postgres_program, program_name};
 pub use self::region::{Region, SortOrder};
-pub use self::roles::{Membership, RESTRICTED, Roles};
+pub use self::roles::{Attributes, Membership, RESTRICTED, Roles};
+pub use self::settings::RoleSetting;
 use self::{
     ending::Endings,
     region::Regions,
@@ -52,6 +54,8 @@ use self::{
 
 /// Prefix of the comments in which an export has MariaDB's grants.
 pub const GRANT_COMMENT: &str = "-- Grant of the database: ";
+const CONFINED: &str =
+    "a restricted role's view or routine runs with its caller's rights, and its materialized view is empty";
 /// MariaDB's own databases in a dump of a whole server.
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 
@@ -93,6 +97,7 @@ pub struct Report {
     pub region: Region,
     /// The PostgreSQL settings that the application relies on, each as the text that follows `SET`, by name.
     pub settings: BTreeMap<String, String>,
+    pub role_settings: Vec<RoleSetting>,
     /// The roles that must exist before the SQL runs.
     pub roles: Roles,
     /// MariaDB's users and roles, with their privileges in the selected database.
@@ -416,6 +421,18 @@ impl Translation<'_> {
         } else if self.endings.is_in_transaction() && self.options.engine == Engine::MariaDb {
             self.write(&[b"\nCOMMIT", &self.script.delimiter[..]].concat())?;
         }
+        for sql in self.report.roles.confinements() {
+            self.report.note(CONFINED);
+            self.write(
+                &[
+                    &b"\n"[..],
+                    &postgres::tolerating(sql, &format!("{} THEN NULL", postgres::MISSING_OBJECT)),
+                    b";",
+                ]
+                .concat(),
+            )?;
+        }
+
         let is_one_selected = match &self.options.only {
             Some(only) => self.databases.contains(only),
             None => self.databases.len() <= 1,
@@ -430,11 +447,13 @@ impl Translation<'_> {
             return Err(DumpError::Empty);
         }
         let region = self.regions.of(selected);
+        let role_settings = self.settings.of_roles(selected, &self.report.roles.restricted());
         let settings = self.settings.of(selected, self.report.roles.owner());
         Ok(Report {
             digest: Digest(self.hasher.finalize().into()),
             region,
             settings,
+            role_settings,
             accounts,
             ..self.report
         })

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, postgres::MISSING_OBJECT, statement::Statement};
+use super::{Action, definers::Definers, postgres::MISSING_OBJECT, statement::Statement};
 
 /// The role whose members are restricted in a managed database. An export names it for a user that no grant would name.
 pub const RESTRICTED: &str = "scp_restricted";
@@ -38,6 +38,20 @@ pub struct Membership {
     pub member: String,
 }
 
+/// What the definition of a role says about its privileges.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Attributes {
+    /// Whether it has the privileges of its roles without `SET ROLE`.
+    pub inherits: bool,
+    pub bypasses_row_security: bool,
+}
+
+impl Default for Attributes {
+    fn default() -> Self {
+        Self { inherits: true, bypasses_row_security: false }
+    }
+}
+
 /// The roles that a dump names.
 #[derive(Debug, Default)]
 pub struct Roles {
@@ -45,6 +59,9 @@ pub struct Roles {
     /// The roles in grants and policies.
     named: BTreeSet<String>,
     memberships: BTreeSet<Membership>,
+    /// The roles that the dump defines, as that of a whole server does.
+    defined: BTreeMap<String, Attributes>,
+    definers: Definers,
     pub has_row_security: bool,
 }
 
@@ -98,6 +115,18 @@ impl Roles {
         })
     }
 
+    /// The restricted roles that the dump defines. It then has all their memberships.
+    pub fn definitions(&self) -> impl Iterator<Item = (&str, Attributes)> {
+        let restricted = self.restricted();
+        let defined = self.defined.iter().map(|(role, attributes)| (role.as_str(), *attributes));
+        defined.filter(move |(role, _)| restricted.contains(role))
+    }
+
+    /// The statements that keep the views and routines of restricted roles from bypassing row security.
+    pub(super) fn confinements(&self) -> Vec<Vec<u8>> {
+        if self.has_row_security { self.definers.confinements(&self.restricted()) } else { Vec::new() }
+    }
+
     /// The restricted members of `pg_read_all_data` and `pg_write_all_data`, each with its privileges on all tables. They cannot
     /// have the roles themselves, which cover the passwords in the catalog too.
     pub fn privileges_on_all_tables(&self) -> Vec<(&str, &'static str)> {
@@ -119,6 +148,10 @@ impl Roles {
         if statement.starts("CREATE|ALTER POLICY") && statement.find("RENAME TO").is_none() {
             self.policy(statement, owner);
         }
+        if statement.starts("CREATE|ALTER ROLE|USER ?") && !statement.is(3, "SET|RESET|IN|RENAME|FOR") {
+            self.definition(statement);
+        }
+        self.definers.see_creation(statement);
         self.has_row_security |=
             statement.starts("ALTER TABLE") && statement.find("ENABLE ROW LEVEL SECURITY").is_some();
 
@@ -130,6 +163,13 @@ impl Roles {
         (sets_owner && !has_other_action).then(|| self.ownership(statement, owner))
     }
 
+    fn definition(&mut self, statement: &Statement) {
+        let has = |word: &str| (3..statement.token_count()).any(|at| statement.is(at, word));
+        let attributes = self.defined.entry(statement.name(2)).or_default();
+        attributes.inherits &= !has("NOINHERIT");
+        attributes.bypasses_row_security |= has("BYPASSRLS");
+    }
+
     /// Turns `ALTER TABLE t OWNER TO r` into `GRANT ALL ON TABLE t TO r`, if that role is restricted.
     fn ownership(&mut self, statement: &mut Statement, owner: Option<&str>) -> Action {
         let Some((pattern, kind)) = KINDS.iter().find(|(pattern, _)| statement.is(1, pattern)) else {
@@ -138,7 +178,7 @@ impl Roles {
         let count = statement.token_count();
         let role = statement.name(count - 1);
         let is_restricted = !is_owner(&role, owner);
-        let owned = self.owned.entry(role).or_default();
+        let owned = self.owned.entry(role.clone()).or_default();
         owned.tables += usize::from(statement.is(1, "TABLE"));
         owned.objects += 1;
         if !is_restricted {
@@ -148,6 +188,8 @@ impl Roles {
         let mut name = 1 + pattern.split(' ').count();
         name += if statement.is(name, "IF EXISTS") { 2 } else { 0 };
         name += usize::from(statement.is(name, "ONLY"));
+        self.definers.see_owner(statement, name..count - 3, &role);
+
         statement.replace(0, format!("GRANT ALL ON {kind}"));
         statement.remove(1..name);
         statement.remove(count - 3..count - 2);
@@ -206,7 +248,17 @@ impl Roles {
     }
 
     fn membership(&mut self, statement: &Statement, members: &[usize]) {
-        for role in list(statement, 1).into_iter().filter(|_| statement.starts("GRANT")) {
+        if !statement.starts("GRANT") {
+            return;
+        }
+        // PostgreSQL 15 has this option only for all of a member's roles.
+        if statement.find("INHERIT FALSE").is_some() {
+            for member in members {
+                self.defined.entry(statement.name(*member)).or_default().inherits = false;
+            }
+        }
+
+        for role in list(statement, 1) {
             let membership =
                 |member: &usize| Membership { role: statement.name(role), member: statement.name(*member) };
             self.memberships.extend(members.iter().map(membership));

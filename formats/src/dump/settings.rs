@@ -22,6 +22,8 @@ const KEPT: [&str; 15] = [
     "transform_null_equals",
     "xmloption",
 ];
+/// This setting is kept only for restricted roles. A whole database often has it just while it is being moved.
+const READ_ONLY: &str = "default_transaction_read_only";
 const SEARCH_PATH: &str = "search_path";
 /// In a search path, the schema that is named like the session's user.
 const OWN_SCHEMA: &str = "$user";
@@ -31,6 +33,20 @@ const OWN_SCHEMA: &str = "$user";
 struct Audience {
     role: Option<String>,
     database: Option<String>,
+}
+
+impl Audience {
+    fn is_in(&self, database: Option<&String>) -> bool {
+        self.database.as_ref().zip(database).is_none_or(|(named, selected)| named == selected)
+    }
+}
+
+/// A default of a restricted role's sessions.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RoleSetting {
+    pub role: String,
+    pub name: String,
+    pub values: Vec<String>,
 }
 
 #[derive(Default)]
@@ -59,22 +75,36 @@ impl SessionSettings {
         };
 
         let name = statement.name(at).to_ascii_lowercase();
-        if KEPT.contains(&name.as_str()) || name.contains('.') {
+        if KEPT.contains(&name.as_str()) || name.contains('.') || name == READ_ONLY {
             let tokens = (at + 2..statement.token_count()).filter(|token| !statement.is(*token, ","));
             let values = tokens.map(|token| statement.name(token)).collect();
             self.stated.entry(audience).or_default().insert(name, values);
         }
     }
 
+    /// The own settings of these roles in the selected database. A later one overrides an earlier one.
+    pub(super) fn of_roles(&self, database: Option<&String>, roles: &BTreeSet<&str>) -> Vec<RoleSetting> {
+        let mut found = Vec::new();
+        for (audience, settings) in self.stated.iter().filter(|(audience, _)| audience.is_in(database)) {
+            let Some(role) = audience.role.as_ref().filter(|role| roles.contains(role.as_str())) else {
+                continue;
+            };
+            for (name, values) in settings {
+                found.push(RoleSetting { role: role.clone(), name: name.clone(), values: values.clone() });
+            }
+        }
+        found
+    }
+
     /// What the owner's sessions had in the selected database, as the text that follows `SET`, by name.
     pub(super) fn of(self, database: Option<&String>, owner: Option<&str>) -> BTreeMap<String, String> {
         let applies = |audience: &Audience| {
-            audience.role.as_deref().is_none_or(|role| Some(role) == owner)
-                && audience.database.as_ref().zip(database).is_none_or(|(named, selected)| named == selected)
+            audience.role.as_deref().is_none_or(|role| Some(role) == owner) && audience.is_in(database)
         };
         let applying = self.stated.into_iter().filter(|(audience, _)| applies(audience));
         let mut settings: BTreeMap<String, Vec<String>> =
             applying.flat_map(|(_, settings)| settings).collect();
+        settings.remove(READ_ONLY);
 
         // The application's user has another name here, so its own schema has to be named.
         if let Some(owner) = owner.filter(|owner| self.schemas.contains(*owner)) {

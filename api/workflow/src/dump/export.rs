@@ -24,14 +24,18 @@ const FORCED_TABLES: &str = "
         SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''), ''), oid::regclass
     FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity";
-/// Query for what `pg_dump` does not write about the restricted roles: which are members of others, and which have no grant in this
-/// database. Those would become owners in an import.
+/// Query for what `pg_dump` does not write about the restricted roles: their attributes, which are members of others, and which
+/// have no grant in this database. Those would become owners in an import.
 const MEMBERSHIPS: &str = "
     SELECT format('GRANT %s TO %s;', roleid::regrole, member::regrole) FROM pg_auth_members
     WHERE member IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('scp_restricted'))
         AND pg_get_userbyid(member) !~ '^scp(_|$)'
         AND (roleid <> to_regrole('scp_restricted') OR member NOT IN (
             SELECT refobjid FROM pg_shdepend JOIN pg_database ON pg_database.oid = dbid AND datname = current_database()))
+    UNION ALL SELECT format('ALTER ROLE %I %sINHERIT %sBYPASSRLS;', rolname,
+        CASE WHEN NOT rolinherit THEN 'NO' END, CASE WHEN NOT rolbypassrls THEN 'NO' END)
+    FROM pg_roles WHERE (NOT rolinherit OR rolbypassrls) AND rolname !~ '^scp(_|$)'
+    AND oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('scp_restricted'))
     ORDER BY 1";
 /// The settings with which `pg_dump` sets up its own session.
 const DUMP_SETTINGS: &str = "

@@ -1,7 +1,7 @@
 //! Creates the restricted roles of a PostgreSQL dump, through a routine that the platform has installed in the database.
 
 use data_encoding::HEXLOWER;
-use scp_package::dump::{Engine, Membership, Report, Roles};
+use scp_package::dump::{Attributes, Engine, Membership, Report, RoleSetting, Roles};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -40,13 +40,22 @@ fn name(role: &str) -> String {
 }
 
 /// The statements that precede the dump. They are on one line, so that the dump keeps its line numbers.
-pub(super) fn creation(roles: &Roles) -> String {
-    let creations = roles.restricted().into_iter().map(name);
-    let memberships =
-        roles.memberships().map(|Membership { role, member }| format!("{}, {}", name(member), name(role)));
-    let calls = creations
-        .chain(memberships)
-        .map(|arguments| format!("SELECT pg_catalog.scp_restrict_role({arguments});"));
+pub(super) fn creation(report: &Report) -> String {
+    let roles = &report.roles;
+    let creations = roles.restricted().into_iter().map(|role| format!("scp_restrict_role({})", name(role)));
+    let definitions = roles.definitions().map(|(role, Attributes { inherits, bypasses_row_security })| {
+        format!("scp_define_role({}, {inherits}, {bypasses_row_security})", name(role))
+    });
+    let memberships = roles
+        .memberships()
+        .map(|Membership { role, member }| format!("scp_restrict_role({}, {})", name(member), name(role)));
+    let settings = report.role_settings.iter().map(|RoleSetting { role, name: setting, values }| {
+        let values: Vec<String> = values.iter().map(|value| name(value)).collect();
+        format!("scp_keep_role_setting({}, {}, ARRAY[{}])", name(role), name(setting), values.join(", "))
+    });
+    let calls = creations.chain(definitions).chain(memberships).chain(settings);
+    let calls = calls.map(|call| format!("SELECT pg_catalog.{call};"));
+
     let defaults = roles.privileges_on_all_tables().into_iter().map(|(role, privileges)| {
         format!(
             "DO $$BEGIN EXECUTE pg_catalog.format('ALTER DEFAULT PRIVILEGES GRANT {privileges} ON TABLES TO %1$I; \

@@ -111,7 +111,7 @@ impl Import<'_> {
             may_commit().and_then(|()| writeln!(input, "COMMIT;"))
         };
         let Sent { progress, status, translated } =
-            self.send(psql.arg("--file=-"), &roles::creation(&report.roles), report, commit)?;
+            self.send(psql.arg("--file=-"), &roles::creation(report), report, commit)?;
         let name = &self.target.login.name;
         let error = match translated {
             Ok(()) if status.success() && progress.is_committing => return Ok(()),
@@ -132,8 +132,13 @@ impl Import<'_> {
                     .because("either all of the dump was imported or none of it")
                     .remedy(format!("see which: scpctl db connect {name}")));
             }
-            Ok(()) | Err(DumpError::Write(_)) => Error::failed("psql ended with an error")
-                .remedy("fix the error that psql printed above, then import again"),
+            Ok(()) | Err(DumpError::Write(_)) => {
+                let mut remedy = "fix the error that psql printed above, then import again".to_owned();
+                if self.load.purpose == Purpose::Import && !self.load.dump.replace_data {
+                    remedy += ". If its objects exist already and the dump is to replace all present data, add --replace-data";
+                }
+                Error::failed("psql ended with an error").remedy(remedy)
+            }
             Err(error) => self.refusal(error),
         };
         Err(error.because(NOTHING))
@@ -236,11 +241,16 @@ impl Import<'_> {
 
     /// The command-line options to repeat in a suggested command.
     fn flags(&self) -> String {
+        let only = self.load.dump.only.iter().map(|name| format!(" --only {}", quoted(name)));
+        self.place_flags() + &only.collect::<String>()
+    }
+
+    /// The options that select the project and the inner database.
+    fn place_flags(&self) -> String {
         let login = self.target.login;
         let project = login.project.as_ref().filter(|it| *it != "default");
         let database = Some(&login.database).filter(|_| login.is_database_stated);
-        let options =
-            [("--project", project), ("--database", database), ("--only", self.load.dump.only.as_ref())];
+        let options = [("--project", project), ("--database", database)];
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value?)))).collect()
     }
 
@@ -278,10 +288,10 @@ impl Import<'_> {
             }
             DumpError::Databases(names) => match names.first() {
                 Some(first) => Error::usage(format!("{shown} has these databases: {}", names.join(", "))).remedy(
-                    format!("import one at a time: scpctl db import {name} {file} --only {}", quoted(first)),
+                    format!("import one at a time: scpctl db import {name} {file}{} --only {}", self.place_flags(), quoted(first)),
                 ),
                 None => Error::usage(format!("{shown} names no database"))
-                    .remedy(format!("import all of it: scpctl db import {name} {file}")),
+                    .remedy(format!("import all of it: scpctl db import {name} {file}{}", self.place_flags())),
             },
             DumpError::SeveralFiles(names) => {
                 let first = quoted(names.first().map_or("FILE", String::as_str));

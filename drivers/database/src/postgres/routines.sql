@@ -58,23 +58,84 @@ END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_restrict_role(name, name);
 
--- Makes the session's value of an application's own setting, such as app.tenant, the database's default. PostgreSQL reserves that for
--- superusers, because the name might belong to a library that is not loaded yet, so the names of all libraries are refused.
-CREATE FUNCTION pg_catalog.scp_keep_setting(setting_name text) RETURNS void
+-- Gives a restricted role the attributes of its dump, and ends its memberships, so that it has only those of the dump.
+CREATE FUNCTION pg_catalog.scp_define_role(role_name name, inherits boolean, bypasses_row_security boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    prefix text := substring(lower(setting_name) FROM '^([a-z0-9_]+)\.');
+    former regrole;
 BEGIN
-    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR prefix IS NULL OR prefix ~ '^(scp|pg)(_|$)'
-        OR EXISTS (SELECT FROM pg_settings WHERE lower(name) ^@ (prefix || '.'))
-        OR EXISTS (
+    IF NOT scp_is_restricted(role_name) THEN
+        RETURN;
+    END IF;
+
+    FOR former IN SELECT roleid FROM pg_auth_members WHERE member = quote_ident(role_name)::regrole AND pg_get_userbyid(roleid) !~ '^scp(_|$)' LOOP
+        EXECUTE format('REVOKE %s FROM %I', former, role_name);
+    END LOOP;
+    EXECUTE format(
+        'ALTER ROLE %I %sINHERIT %sBYPASSRLS', role_name,
+        CASE WHEN NOT inherits THEN 'NO' END, CASE WHEN NOT bypasses_row_security THEN 'NO' END
+    );
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_define_role(name, boolean, boolean);
+
+-- Whether a role has only a dump's grants. Only an owner may ask.
+CREATE FUNCTION pg_catalog.scp_is_restricted(role_name name) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR role_name ~ '^scp(_|$)' THEN
+        RAISE insufficient_privilege;
+    END IF;
+    RETURN EXISTS (SELECT FROM pg_auth_members WHERE member = quote_ident(role_name)::regrole AND roleid = 'scp_restricted'::regrole);
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_is_restricted(name);
+
+-- Whether a setting is an application's own, such as app.tenant. PostgreSQL reserves the defaults of those for superusers, because the
+-- name might belong to a library that is not loaded yet, so the names of all libraries are excluded.
+CREATE FUNCTION pg_catalog.scp_is_own_setting(setting_name text) RETURNS boolean
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT prefix IS NOT NULL AND prefix !~ '^(scp|pg)(_|$)'
+        AND NOT EXISTS (SELECT FROM pg_settings WHERE lower(name) ^@ (prefix || '.'))
+        AND NOT EXISTS (
             SELECT FROM pg_config, pg_ls_dir(setting) file, substring(lower(file) FROM '^([a-z0-9_]+).*\.so$') library
             WHERE name = 'PKGLIBDIR' AND (prefix ^@ library OR library ^@ (prefix || '_'))
         )
-    THEN
+    FROM substring(lower(setting_name) FROM '^([a-z0-9_]+)\.') prefix
+$$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_is_own_setting(text);
+
+-- Makes the session's value of an application's own setting the database's default.
+CREATE FUNCTION pg_catalog.scp_keep_setting(setting_name text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR NOT scp_is_own_setting(setting_name) THEN
         RAISE insufficient_privilege;
     END IF;
     EXECUTE format('ALTER DATABASE %I SET %I FROM CURRENT', current_database(), setting_name);
 END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_keep_setting(text);
+
+-- Gives a restricted role a default in this database, if every user may change that setting, or if it is an application's own.
+CREATE FUNCTION pg_catalog.scp_keep_role_setting(role_name name, setting_name text, items text[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT scp_is_restricted(role_name) THEN
+        RETURN;
+    END IF;
+    IF NOT scp_is_own_setting(setting_name) AND NOT EXISTS (SELECT FROM pg_settings WHERE lower(name) = setting_name AND context = 'user') THEN
+        RAISE WARNING 'role % cannot take the setting %', role_name, setting_name;
+        RETURN;
+    END IF;
+
+    EXECUTE format(
+        'ALTER ROLE %I IN DATABASE %I SET %I TO %s', role_name, current_database(), setting_name,
+        (SELECT string_agg(quote_literal(item), ', ') FROM unnest(items) item)
+    );
+EXCEPTION WHEN invalid_parameter_value THEN
+    RAISE WARNING 'role % cannot take the setting %: %', role_name, setting_name, SQLERRM;
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_keep_role_setting(name, text, text[]);

@@ -1,0 +1,22 @@
+-- Roles as `pg_dumpall` writes them, and objects that run with the rights of a restricted one.
+CREATE ROLE deputy;
+ALTER ROLE deputy WITH NOSUPERUSER NOINHERIT LOGIN NOBYPASSRLS;
+CREATE ROLE inspector;
+ALTER ROLE inspector WITH NOSUPERUSER INHERIT LOGIN BYPASSRLS;
+ALTER ROLE desk SET "app.desk" TO 'north';
+ALTER ROLE desk SET default_transaction_read_only TO 'on';
+GRANT desk TO deputy GRANTED BY postgres;
+CREATE TABLE public.cases (desk text);
+ALTER TABLE public.cases OWNER TO oldapp;
+CREATE TABLE public.hearings (day date);
+ALTER TABLE public.hearings OWNER TO oldapp;
+CREATE FUNCTION public.count_cases(minimum integer) RETURNS bigint LANGUAGE sql SECURITY DEFINER AS 'SELECT count(*) FROM public.cases';
+ALTER FUNCTION public.count_cases(minimum integer) OWNER TO desk;
+CREATE VIEW public.own_cases AS SELECT desk FROM public.cases;
+ALTER TABLE public.own_cases OWNER TO desk;
+CREATE MATERIALIZED VIEW public.case_copy AS SELECT desk FROM public.cases;
+ALTER MATERIALIZED VIEW public.case_copy OWNER TO desk;
+CREATE POLICY own_desk ON public.cases TO desk USING ((desk = current_setting('app.desk')));
+ALTER TABLE public.cases ENABLE ROW LEVEL SECURITY;
+GRANT SELECT ON TABLE public.cases TO desk;
+GRANT SELECT ON TABLE public.cases TO inspector;

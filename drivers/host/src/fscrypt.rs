@@ -8,26 +8,30 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use rustix::{
     io::Errno,
     mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change},
 };
+use zeroize::Zeroize;
 
 use crate::{
     file::{create_private, ignore_missing, make_private_dir},
     keys::VolumeKey,
-    program::{Limit, blocking},
+    program::blocking,
 };
 
-/// The fscrypt policy: version 2, AES-256-XTS, AES-256-CTS, and names padded to 32 bytes. This is a stored
-/// format.
-const POLICY: &str = "-v 2 -c 1 -n 4 -f 3";
+/// Requests of `linux/fscrypt.h`.
+const FS_IOC_ADD_ENCRYPTION_KEY: libc::Ioctl = 0xc050_6617;
+const FS_IOC_SET_ENCRYPTION_POLICY: libc::Ioctl = 0x800c_6613;
+const FSCRYPT_KEY_SPEC_TYPE_IDENTIFIER: u32 = 2;
+/// The start of a policy: version 2, AES-256-XTS, AES-256-CTS, and names padded to 32 bytes. This is a stored format.
+const POLICY: [u8; 8] = [2, 1, 4, 3, 0, 0, 0, 0];
 /// A temporary disk has no journal, because nothing on it has to survive a crash.
 const MKFS_OPTIONS: &str = "-q -F -t ext4 -b 4096 -i 8192 -I 256 -m 0 \
                             -O encrypt,metadata_csum,sparse_super2,^has_journal,^resize_inode \
@@ -38,22 +42,51 @@ const MOUNT_OPTIONS: &str =
 /// Free space that the metadata of a new disk needs.
 const METADATA_BYTES: u64 = 8 << 20;
 
-/// Adds a key to the directory's file system, and encrypts an empty directory with it. Fails if the directory has another key.
-pub fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
-    let mut add = Command::new("xfs_io");
-    add.args(["-c", "add_enckey"]).arg(dir).env("LC_ALL", "C");
-    let mut add = add.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let written = add.stdin.take().expect("its input is a pipe").write_all(key.bytes());
-    let added = blocking::wait(add, Limit::PROGRESS)?;
-    if !added.status.success() {
-        return Err(io::Error::other(format!("xfs_io: {}", String::from_utf8_lossy(&added.stderr).trim())));
-    }
-    written?;
+/// `struct fscrypt_add_key_arg`, followed by its key.
+#[repr(C)]
+struct AddKey {
+    key_type: u32,
+    reserved: u32,
+    /// The kernel writes it.
+    identifier: [u8; 16],
+    rest_of_specifier: [u8; 16],
+    key_bytes: u32,
+    options: [u32; 9],
+    key: [u8; 64],
+}
 
-    let printed = String::from_utf8_lossy(&added.stdout);
-    let identifier = printed.split_whitespace().last().unwrap_or_default();
-    let set_policy = format!("set_encpolicy {POLICY} {identifier}");
-    blocking::run(Command::new("xfs_io").args(["-c", &set_policy]).arg(dir)).map(drop)
+/// `struct fscrypt_policy_v2`.
+#[repr(C)]
+struct Policy {
+    modes: [u8; 8],
+    identifier: [u8; 16],
+}
+
+/// Adds a key to the directory's file system, and encrypts an empty directory with it. Fails if the directory has another key.
+///
+/// `xfs_io` can do this too, but it first inspects every mount of the server, and so hangs with any share that does not answer.
+#[allow(unsafe_code, reason = "no safe wrapper has fscrypt's requests")]
+pub fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
+    let dir = File::open(dir)?;
+    let checked = |result: libc::c_int| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
+
+    let mut request = AddKey {
+        key_type: FSCRYPT_KEY_SPEC_TYPE_IDENTIFIER,
+        reserved: 0,
+        identifier: [0; 16],
+        rest_of_specifier: [0; 16],
+        key_bytes: 64,
+        options: [0; 9],
+        key: *key.bytes(),
+    };
+    // SAFETY: the descriptor is open, and the request has the kernel's layout, with as many bytes of key as it states.
+    let added = checked(unsafe { libc::ioctl(dir.as_raw_fd(), FS_IOC_ADD_ENCRYPTION_KEY, &raw mut request) });
+    request.key.zeroize();
+    added?;
+
+    let policy = Policy { modes: POLICY, identifier: request.identifier };
+    // SAFETY: the descriptor is open, and the policy has the kernel's layout for its version.
+    checked(unsafe { libc::ioctl(dir.as_raw_fd(), FS_IOC_SET_ENCRYPTION_POLICY, &raw const policy) })
 }
 
 /// The free space of the file system that has this path.

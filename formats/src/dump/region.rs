@@ -87,7 +87,12 @@ fn locale(statement: &Statement) -> Option<SortOrder> {
     (has_language && is_plain(&tag)).then_some(SortOrder::Locale(tag))
 }
 
-/// The collation among the options from the token `start` on, as one of `utf8mb4`. Other character sets than UTF-8 have none.
+/// The collations of single-byte character sets that `utf8mb4` has under the same name.
+const LANGUAGE_ORDERS: [&str; 7] =
+    ["bin", "croatian_ci", "danish_ci", "german2_ci", "hungarian_ci", "spanish_ci", "turkish_ci"];
+
+/// The collation among the options from the token `start` on, as one of `utf8mb4`. Of other character sets than UTF-8,
+/// only a language's order counts, and not `swedish`, which old servers have by default.
 fn collation(statement: &Statement, start: usize) -> Option<String> {
     let character_set =
         || option(statement, start, "CHARSET").or_else(|| option(statement, start, "CHARACTER SET"));
@@ -95,7 +100,8 @@ fn collation(statement: &Statement, start: usize) -> Option<String> {
     let stated = stated.to_ascii_lowercase();
     let (character_set, rules) = stated.split_once('_')?;
     let name = format!("utf8mb4_{rules}");
-    (character_set.starts_with("utf8") && is_plain(&name)).then(|| nearest_collation(&name).unwrap_or(name))
+    let is_chosen = character_set.starts_with("utf8") || LANGUAGE_ORDERS.contains(&rules);
+    (is_chosen && is_plain(&name)).then(|| nearest_collation(&name).unwrap_or(name))
 }
 
 /// Whether a name needs no quoting in SQL strings.

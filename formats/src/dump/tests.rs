@@ -256,6 +256,7 @@ fn a_dump_states_the_sort_order_and_the_time_zone_of_its_database() {
             collation("utf8mb4_general_ci"),
         ),
         (MariaDb, "CREATE TABLE t (a text) CHARSET=latin1;", None),
+        (MariaDb, "CREATE DATABASE a COLLATE latin1_german2_ci;", collation("utf8mb4_german2_ci")),
     ] {
         assert_eq!(report(&format!("{sql}DO 1;"), engine).region.sort_order, expected, "{sql}");
     }

@@ -7,8 +7,12 @@ mod archive;
 mod password;
 mod publish;
 
-use std::io::{self, Read, Seek};
+use std::{
+    io::{self, Read, Seek},
+    sync::LazyLock,
+};
 
+use regex::Regex;
 use scp_model::app::{Program, Runtime, serving::Private};
 
 pub use self::{
@@ -16,7 +20,7 @@ pub use self::{
     password::has_password,
     publish::{Omitted, Privacy},
 };
-use crate::path;
+use crate::{detect::index::pattern, path};
 
 /// How much of a file is searched for a password.
 const HEAD_BYTES: u64 = 256 << 10;
@@ -33,11 +37,20 @@ const DUMP_MARKS: [&str; 6] = [
 ];
 /// Extensions of programs for a server. Sending such a file instead of running it discloses its source.
 const SCRIPTS: &str = "php php3 php4 php5 php6 php7 php8 phtml pht phps phar pl pm cgi fcgi py pyc wsgi rb erb sh bash \
-    ps1 asp aspx ascx ashx asmx asa asax cshtml vbhtml cs vb cfm cfc jsp jspx jspf java";
+    ps1 bat cmd asp aspx ascx ashx asmx asa asax cshtml vbhtml cs vb cfm cfc jsp jspx jspf java";
 /// Extensions of files whose content is not inspected. Pages may quote a key or a dump, media files are too many to
 /// open, and documents and maps only look like archives and databases.
 const PUBLIC_EXTENSIONS: &str = "html htm js mjs map css svg png jpg jpeg gif webp avif ico woff woff2 ttf otf mp3 mp4 \
     webm pdf docx xlsx xlsm pptx odt ods odp epub kmz apk gpkg mbtiles";
+/// Extensions of texts that may quote code.
+const DOCUMENTS: &str = "txt md markdown rst csv json xml rss atom eml";
+/// A line of Apache's `htpasswd` or `htdigest`, or FileZilla's saved sites.
+static LOGIN_FILE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"(?m)\A[\w.@-]+:(\$apr1\$|\$2[aby]\$|\$[156]\$|\{SHA\}|[^:\n]+:[0-9a-f]{32}\r?$)",
+        r"|<FileZilla3",
+    ))
+});
 /// Files of development tools. They are blocked from being served like other private files, but are not reported to the user.
 const UNREMARKABLE: &str =
     ".htaccess .gitignore .gitkeep .keep .gitattributes .editorconfig web.config Staticfile Dockerfile";
@@ -79,14 +92,31 @@ pub fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
 
 /// Classifies a file other than an archive, for a server that would send it as it is.
 pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
+    // PowerShell saves a program's output as UTF-16. All marks are ASCII, so they remain without the zeros.
+    if let [0xff, 0xfe, text @ ..] | [0xfe, 0xff, text @ ..] = head {
+        let narrow: Vec<u8> = text.iter().copied().filter(|byte| (1..0x80).contains(byte)).collect();
+        return by_content(name, &narrow);
+    }
+
     let start = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
     let first_word = start.trim_start_matches('\u{feff}').trim_start();
+    let is_document = is_listed(DOCUMENTS, &path::extension(name));
     match () {
         () if starts_php(first_word) || start.starts_with("#!/") => Some(Private::Script),
+        () if !is_document && start.lines().any(|line| line.trim_start().starts_with("<?php")) => {
+            Some(Private::Script)
+        }
+        () if is_session(name) || LOGIN_FILE.is_match(&start) => Some(Private::Password),
         () if has_rows(&start) => Some(Private::Dump),
         () if password::is_in_settings(name, head) => Some(Private::Password),
         () => by_marks(head),
     }
+}
+
+/// Whether a name is that of PHP's file for a visitor's session. The name alone lets somebody take the session over.
+fn is_session(name: &str) -> bool {
+    let id = path::file_name(name).strip_prefix("sess_").unwrap_or_default();
+    id.len() >= 22 && !id.contains('.')
 }
 
 /// Recognises PHP's opening tags, also the short ones. Those of XML, such as `<?xml`, continue with a name.

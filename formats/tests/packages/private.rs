@@ -85,8 +85,21 @@ fn archives_scripts_and_settings_are_private_by_their_content() {
         (r"site p; put p/a.rar 'Rar!\032'", "denied: [a.rar] & cannot be checked"),
         (
             r#"site p; put p/short.lib '<? $a = 1;'; put p/feed.rdf '<?xml version="1.0"?>'"#,
-            "denied: [short.lib] & a script",
+            "short.lib: it looks like a script & !feed.rdf",
         ),
+        (
+            r"site p; put p/a.module '// A comment\n<?php $a;'; put p/b.md 'Write:\n<?php'",
+            "a.module: it looks like a script & !b.md",
+        ),
+        (
+            r"site p; put p/data/passwords 'ana:$apr1$salt$hash'; put p/data/names 'ana:silva'",
+            "data/passwords: it looks like & !data/names",
+        ),
+        (
+            "site p; put p/tmp/sess_0123456789abcdefghijklmnop x",
+            "sess_0123456789abcdefghijklmnop: it looks like",
+        ),
+        ("site p; echo '-- MySQL dump' | iconv -t UTF-16 > p/old.txt", "old.txt: it looks like"),
         (
             "site p; put p/old.php5 x; put p/cgi-bin/form '#!/bin/perl'",
             "cgi-bin/form: it looks like a script & nor is old.php5",

@@ -175,7 +175,7 @@ fn release(subject: &Subject) -> String {
         Subject::City => "Nothing: the city stays.".to_owned(),
         Subject::Node(_) => format!("See what is still there: scpctl node show {id}"),
         Subject::Department(_) => "Delete its projects first: scpctl project list".to_owned(),
-        Subject::Project(_) => "Delete its VMs, images and keypairs first.".to_owned(),
+        Subject::Project(_) => "Delete its applications, databases, VMs and other objects first.".to_owned(),
         Subject::Image(_) => {
             "Delete the VMs and volumes created from it first: scpctl vm list; scpctl volume list".to_owned()
         }

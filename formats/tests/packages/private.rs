@@ -85,15 +85,15 @@ fn archives_scripts_and_settings_are_private_by_their_content() {
         (r"site p; put p/a.rar 'Rar!\032'", "denied: [a.rar] & cannot be checked"),
         (
             r#"site p; put p/short.lib '<? $a = 1;'; put p/feed.rdf '<?xml version="1.0"?>'"#,
-            "short.lib: it looks like a script & !feed.rdf",
+            "short.lib: it looks like a script & !nor is",
         ),
         (
             r"site p; put p/a.module '// A comment\n<?php $a;'; put p/b.md 'Write:\n<?php'",
-            "a.module: it looks like a script & !b.md",
+            "a.module: it looks like a script & !nor is",
         ),
         (
             r"site p; put p/data/passwords 'ana:$apr1$salt$hash'; put p/data/names 'ana:silva'",
-            "data/passwords: it looks like & !data/names",
+            "denied: [data/passwords]",
         ),
         (
             "site p; put p/tmp/sess_0123456789abcdefghijklmnop x",

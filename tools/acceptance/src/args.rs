@@ -82,6 +82,8 @@ pub enum Part {
     ReleaseUpgrade,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,
+    /// Services fail while their processes run, a server is maintained, and a project takes all it can: what status and the alerts report
+    Outages,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts
     Legacy,
     /// A Compose file with five services under load: an update, a power cut without the registry, and a restore

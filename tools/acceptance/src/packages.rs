@@ -61,6 +61,8 @@ pub enum Step {
     OpenStack,
     /// Interrupting imports.
     Operations,
+    /// Causing outages, and receiving their alerts.
+    Outages,
     /// Making Debian packages.
     Package,
     /// Building the installation medium for servers.
@@ -145,6 +147,11 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::OpenStack, "python3-venv", "holds OpenStack's clients, tempest and Ansible"),
     (Step::Operations, "jq", "reads scpctl's JSON in the demo's steps"),
     (Step::Operations, "python3", "generates the dump"),
+    (Step::Outages, "jq", "reads scpctl's JSON in the demo's steps"),
+    (Step::Outages, "openssl", "makes the certificates of the routes, the relay and the directory"),
+    (Step::Outages, "postfix", "receives the alerts"),
+    (Step::Outages, "python3", "runs the visitors"),
+    (Step::Outages, "slapd", "the directory of the staff"),
     (Step::Package, "debhelper", "makes packages of what was built"),
     (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
     (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),

@@ -31,6 +31,7 @@ mod legacy;
 mod migrate;
 mod network;
 mod operations;
+mod outages;
 pub mod pilots;
 mod release_upgrade;
 mod restart;
@@ -103,6 +104,7 @@ fn scenario(part: Part) -> Play {
         Part::Upgrade => Play::Separate(upgrade::play),
         Part::ReleaseUpgrade => Play::Separate(release_upgrade::play),
         Part::Hardship => Play::Separate(hardship::play),
+        Part::Outages => Play::Separate(outages::play),
         Part::Operations => Play::Separate(operations::play),
         Part::Townhall => Play::Separate(townhall::play),
         Part::Compose => Play::Separate(compose::play),
@@ -118,7 +120,7 @@ fn servers(part: Part) -> Options {
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
         // One more server has the town's own services.
-        Part::Townhall | Part::ReleaseUpgrade => SERVERS.len() + 1,
+        Part::Townhall | Part::ReleaseUpgrade | Part::Outages => SERVERS.len() + 1,
         // Three servers that are destroyed, three replacements, and the backup target.
         Part::Disaster => 7,
         _ => SERVERS.len(),

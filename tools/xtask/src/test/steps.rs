@@ -90,6 +90,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("debian13-tests", suites::on_debian_13),
     ("whole-console", || demo_part(Part::Console)),
     ("hardship", || demo_part(Part::Hardship)),
+    ("outages", || demo_part(Part::Outages)),
     ("legacy", || demo_part(Part::Legacy)),
     ("compose", || demo_part(Part::Compose)),
     ("compose-config", suites::compose_config),

@@ -268,6 +268,9 @@ pub enum ClusterError {
     /// There is no space for the upload; none of it is stored.
     #[error("{why}")]
     DiskFull { why: String },
+    /// The change is larger than an entry of the Raft log can be. Nothing was written.
+    #[error("this change has {bytes} bytes when it is stored, at most {limit} fit")]
+    TooLarge { bytes: usize, limit: usize },
     /// No server of another city answers.
     #[error("{city} does not answer: {why}")]
     CityUnreachable { city: Name, why: String },

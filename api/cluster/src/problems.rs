@@ -18,6 +18,7 @@ impl From<ClusterError> for Problem {
                 .remedy("Free space on the node's disk; it recovers automatically. Or use another node."),
             ClusterError::DiskFull { .. } => Problem::new(Code::DiskFull, detail)
                 .remedy("Free space on the node's disk, or send it to another node: --node ADDRESS."),
+            ClusterError::TooLarge { .. } => Problem::new(Code::TooLarge, detail).remedy("Shorten its largest values."),
             ClusterError::NodeUnreachable { node, why } => Problem::new(Code::NodeUnreachable, detail)
                 .reason(why)
                 .remedy(format!("See its status: scpctl node show {node}")),

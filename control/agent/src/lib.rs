@@ -34,7 +34,8 @@
 //! - An instance with an epoch beyond the state's index is left alone: the local state is outdated.
 //! - Nothing is started while [`Standing::Behind`] or while the node is marked down: the unit may be running
 //!   elsewhere by now. Running units keep running.
-//! - At most one op per subject is in progress, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] in total.
+//! - At most one op per subject is in progress, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] for one project.
+//!   Other projects get a third more.
 //! - An [`Agent`] that lost its memory converges to the same result.
 //!
 //! # Assumptions

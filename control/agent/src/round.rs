@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, ImageId, Level, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
+    Epoch, ImageId, Level, NodeId, Op, ProjectId, Report, ResourceId, Subject, Timestamp, Unit, VmId,
     fact::{REPORTS_MAX, RunState, VmFact},
+    fair::{self, Occupancy},
     op::OpSubject,
     sandbox::Power,
     vm::{Vm, VmPhase},
@@ -368,9 +369,26 @@ impl<'a> Round<'a> {
         runs && self.memory.is_in_flight(*vm, Op::waits_for_guest)
     }
 
+    /// One project can have its class's limit of ops in progress. Other projects then [still get some](fair).
     fn has_room(&self, op: &Op) -> bool {
         let (class, most) = class_of(op);
-        self.memory.in_flight.values().filter(|other| class_of(other).0 == class).count() < most
+        let running = || self.memory.in_flight.values().filter(|other| class_of(other).0 == class);
+        let taken = running().count();
+        if taken < most {
+            return true;
+        }
+
+        let project = self.project_of(op);
+        let held = running().filter(|other| self.project_of(other) == project).count();
+        Occupancy { total: fair::total_for(most as u64), taken: taken as u64, held: held as u64 }.admits(1)
+    }
+
+    fn project_of(&self, op: &Op) -> Option<ProjectId> {
+        match op.subject() {
+            OpSubject::Image(image) => self.state.project_of(Subject::Image(image)),
+            OpSubject::Unit(unit) => self.state.project_of(unit.subject()),
+            OpSubject::Disk(_) => None,
+        }
     }
 
     pub(crate) fn queue_report(&mut self, report: Report) {

@@ -77,6 +77,9 @@ pub enum Obstacle {
     Residency { country: Country, forbidden: Forbidden },
     #[error("does not hold {vm} of the same affinity group {group}")]
     Affinity { group: Name, vm: Name },
+    /// The project's builds and tasks hold their [share](crate::fair) of the node's memory.
+    #[error("keeps its last {free} MiB of memory for other projects, until a build or task of this one ends")]
+    ShareUsed { free: u64 },
 }
 
 impl Obstacle {

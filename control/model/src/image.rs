@@ -115,13 +115,13 @@ pub struct Image {
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<3>")]
     pub snapshot: Option<SnapshotPart>,
-    /// The image was deleted, but objects in the [trash](crate::trash) still depend on it. It occupies no
-    /// name or quota, and is removed with the last such object.
+    /// The image was deleted, but objects in the [trash](crate::trash) still depend on it. It has no name,
+    /// counts only against the disk quota, and is removed with the last such object.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_deleted: bool,
     /// The image is not a disk, but an application's package, a build's result or a runtime's root file
-    /// system. It is replicated like other images, but occupies no name or quota. The scheduler deletes it
-    /// when nothing uses it.
+    /// system. It is replicated like other images, but has no name, and counts only against the disk quota.
+    /// The scheduler deletes it when nothing uses it.
     #[serde(default, with = "Since::<3>")]
     pub is_archive: bool,
     /// Set if the image is registered and its data has not arrived.

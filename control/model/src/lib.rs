@@ -30,6 +30,7 @@ pub mod erasure;
 pub mod event;
 pub mod explain;
 pub mod fact;
+pub mod fair;
 pub mod fill;
 pub mod flavor;
 pub mod followers;

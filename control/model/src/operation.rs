@@ -312,7 +312,7 @@ pub enum OperationChange {
         work: Work,
         runner: NodeId,
     },
-    /// The scheduler replaces a lost runner.
+    /// The scheduler replaces a lost runner, or a runner hands the operation over.
     Assign {
         epoch: Epoch,
         runner: NodeId,

@@ -111,6 +111,11 @@ pub struct Quota {
     pub keypairs: u64,
 }
 
+impl Quota {
+    /// The largest limit of any kind. It exceeds the largest city, and so means unlimited.
+    pub const UNLIMITED: u64 = 1 << 40;
+}
+
 impl Default for Quota {
     fn default() -> Self {
         Self { vms: 20, vcpus: 40, memory_mib: 96 << 10, disk_mib: 2 << 20, images: 50, keypairs: 100 }

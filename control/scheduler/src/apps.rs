@@ -24,6 +24,7 @@ use scp_model::{
     backoff::Backoff,
     command::{AppStep, CancelTask, StepApp},
     explain::Obstacle,
+    fair::Occupancy,
     sandbox::Power,
     unit::Eviction,
 };
@@ -97,6 +98,33 @@ impl<'a> NewInstance<'a> {
         Some(Self { app, release, template: &app.status.releases.get(&release)?.template, job })
     }
 
+    /// Builds and tasks count against no quota, so projects share the memory that a node has left for them.
+    fn exceeds_share(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
+        let is_shared = |job| matches!(job, Job::Build | Job::Task(_));
+        if !is_shared(self.job) {
+            return None;
+        }
+
+        // Count what this round has placed as the project's own. The next round knows whose it is.
+        let state = board.state();
+        let placed_mib = state.free(slot.node).memory_mib.saturating_sub(slot.free.memory_mib);
+        let mut memory = Occupancy { total: 0, taken: placed_mib, held: placed_mib };
+        for unit in state.units_on(slot.node.id) {
+            if let Unit::Instance(key) = unit
+                && let Some(instance) = state.instance(key).filter(|instance| is_shared(instance.job))
+            {
+                memory.taken += instance.takes.memory_mib;
+                if state.project_of(unit.subject()) == self.project() {
+                    memory.held += instance.takes.memory_mib;
+                }
+            }
+        }
+        memory.total = memory.taken + slot.free.memory_mib;
+
+        let is_admitted = memory.admits(self.needs(board).memory_mib);
+        (!is_admitted).then_some(Obstacle::ShareUsed { free: slot.free.memory_mib })
+    }
+
     /// Number of web instances of the same release on the node.
     fn mates_on(self, node: NodeId) -> usize {
         self.app.status.web_of(self.release).filter(|(_, it)| it.node == node).count()
@@ -118,6 +146,7 @@ impl<'a> Placeable<'a> for NewInstance<'a> {
     fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
         let id = self.app.resource.id;
         feasibility::obstacle_of_job(board.state(), id, self.template, self.job, slot.node, slot.room())
+            .or_else(|| self.exceeds_share(board, slot))
     }
 
     fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Self::Rank {

@@ -80,6 +80,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
             | Obstacle::Zone { .. }
             | Obstacle::AntiAffinity { .. }
             | Obstacle::Affinity { .. }
+            | Obstacle::ShareUsed { .. }
             | Obstacle::Residency { .. } => return None,
         };
         let memory_mib: u64 = victims.iter().map(|victim| victim.spec.resources.memory_mib).sum();

@@ -91,6 +91,7 @@ impl State {
         }
         let has_full_audit_entries = self.level == Level::RESOURCES && level >= Level::THIRD;
         let starts_sharing_vcpus = self.level < Level::FOURTH && level >= Level::FOURTH;
+        let starts_counting_files = self.level < Level::FIFTH && level >= Level::FIFTH;
         self.level = level;
         if has_full_audit_entries {
             for node in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -103,6 +104,9 @@ impl State {
         }
         if starts_sharing_vcpus {
             crate::derived::rebuild(self).expect("the tables are consistent at any level");
+        }
+        if starts_counting_files {
+            self.raise_quotas_by_files();
         }
     }
 

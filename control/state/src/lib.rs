@@ -68,6 +68,7 @@ pub mod roots;
 mod saved;
 mod secrets;
 pub mod snapshot;
+mod stored;
 mod tags;
 mod transit;
 pub mod trash;

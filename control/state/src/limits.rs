@@ -171,7 +171,7 @@ pub const TASKS_KEPT: usize = 30;
 pub const ARCHIVE_BYTES_MAX: u64 = 4 << 30;
 /// The archive size limit from level 4 on, where one archive can hold the images of several services.
 pub const BUNDLE_BYTES_MAX: u64 = 16 << 30;
-/// Maximum number of unused archives in one project. They count against no quota.
+/// Maximum number of unused archives in one project. Only their size counts against a quota.
 pub const ARCHIVES_UNUSED_MAX: usize = 100;
 
 /// Maximum size of a wrapped key. A key of 32 bytes with its tag, and a nonce or a public key, has at

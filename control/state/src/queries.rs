@@ -217,7 +217,9 @@ impl State {
         let usage = self.derived.usage.get(&project).copied().unwrap_or_default();
         let others = self.derived.resources.takes.get(&project).copied().unwrap_or_default();
         let members = self.derived.resources.members.get(&project).copied().unwrap_or(0);
-        Usage { resources: usage.resources.plus(self.without_shared_vcpus(others, members)), ..usage }
+        let files = scp_model::Resources { disk_mib: self.stored_mib(project), ..Default::default() };
+        let resources = usage.resources.plus(self.without_shared_vcpus(others, members)).plus(files);
+        Usage { resources, ..usage }
     }
 
     /// Enabled users with the admin role.

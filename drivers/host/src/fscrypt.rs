@@ -95,6 +95,12 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// The space that the files of a temporary disk take.
+pub fn used_bytes(at: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(at)?;
+    Ok(disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize))
+}
+
 /// Mounts a new temporary disk at `at`, which it creates. `image` is the name that its sparse file has until then.
 pub fn mount_temporary(image: &Path, at: &Path, size_mib: u64) -> io::Result<()> {
     ignore_missing(fs::remove_file(image))?;

@@ -5,6 +5,7 @@
 //! | [`file`] | atomic, durable file writes |
 //! | [`shredder`] | overwrites unencrypted files after their last use |
 //! | [`fscrypt`] | encrypted directories, and temporary disks |
+//! | [`space`] | how much of the system disk each project may take |
 //! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
@@ -34,6 +35,7 @@ pub mod process;
 pub mod program;
 pub mod replaced;
 pub mod shredder;
+pub mod space;
 pub mod supervisor;
 pub mod tripwire;
 pub mod watchdog;

@@ -125,7 +125,11 @@ impl Proposer {
         let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));
         let bounded = command.map(|command| Proposal { time, command, ..*proposal });
         let entry = machine::to_entry(state.level, bounded.as_ref().unwrap_or(proposal));
-        entry.map(Bytes::from).map_err(|error| internal(&error))
+        let entry = entry.map_err(|error| internal(&error))?;
+        if entry.len() > scp_raft::COMMAND_BYTES_MAX {
+            return Err(ClusterError::TooLarge { bytes: entry.len(), limit: scp_raft::COMMAND_BYTES_MAX });
+        }
+        Ok(Bytes::from(entry))
     }
 
     /// Proposes once, without retrying.

@@ -76,6 +76,11 @@ impl Client {
         self.download(&["v1", "files", id], pairs(&v1::FileQuery { offset: Some(offset) })).await
     }
 
+    /// The files that count against a project's disk quota.
+    pub async fn list_files(&self, project: &str) -> Result<v1::StoredFiles> {
+        self.get(&["v1", "projects", project, "files"]).await
+    }
+
     pub async fn delete_file(&self, id: &str) -> Result<()> {
         self.bytes(Call::new(Method::DELETE, &["v1", "files", id])).await.map(drop)
     }

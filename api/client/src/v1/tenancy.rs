@@ -26,7 +26,7 @@ pub struct DepartmentCreate {
 }
 
 /// The largest quota of any kind. It exceeds the largest city, and so means unlimited.
-pub const QUOTA_MAX: u64 = 1 << 40;
+pub const QUOTA_MAX: u64 = scp_model::tenancy::Quota::UNLIMITED;
 
 /// Limits on a project's concurrent usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -63,8 +63,46 @@ pub struct QuotaSet {
 pub struct Usage {
     pub vms: u64,
     pub resources: Resources,
+    /// The part of `resources.disk_mib` that the project's files take: images, snapshots, packages, builds and uploads.
+    #[serde(default)]
+    pub files_mib: u64,
     pub images: u64,
     pub keypairs: u64,
+}
+
+/// A file that counts against its project's disk quota.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredFile {
+    pub id: String,
+    pub kind: StoredFileKind,
+    /// The name of the image, or of the application.
+    pub name: String,
+    pub size_mib: u64,
+    /// The application's releases that use it. Deleting the file deletes them too.
+    pub releases: Vec<u64>,
+    /// It cannot be deleted, because a current release, an operation, a VM or a volume needs it.
+    pub is_needed: bool,
+    pub created_at: Time,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StoredFileKind {
+    Image,
+    Snapshot,
+    /// An image that is deleted, and stays for the VMs or volumes that were created from it.
+    DeletedImage,
+    Package,
+    /// The result of a build, or pulled container images.
+    Build,
+    /// A dump or an archive that was uploaded for an operation, or that an export has written.
+    Transfer,
+}
+
+/// A project's files, the largest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredFiles {
+    pub items: Vec<StoredFile>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

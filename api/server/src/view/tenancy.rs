@@ -30,6 +30,7 @@ pub(crate) fn quota_usage(state: &State, project: &Project) -> v1::QuotaUsage {
         usage: v1::Usage {
             vms: usage.vms,
             resources: resources(usage.resources),
+            files_mib: state.stored_mib(project.id),
             images: usage.images,
             keypairs: usage.keypairs,
         },

@@ -140,7 +140,7 @@ fn obstacle_code(obstacle: &Obstacle) -> &'static str {
         Obstacle::AntiAffinity { .. } => "anti_affinity",
         Obstacle::Affinity { .. } => "affinity",
         Obstacle::Vcpus { .. } => "vcpus",
-        Obstacle::Memory { .. } => "memory",
+        Obstacle::Memory { .. } | Obstacle::ShareUsed { .. } => "memory",
         Obstacle::Disk { .. } | Obstacle::OneDisk { .. } | Obstacle::SystemDisk { .. } => "disk",
         Obstacle::NoEngine { .. } | Obstacle::NoRoot { .. } => "no_engine",
         Obstacle::OtherVersion { .. } => "other_version",

@@ -40,6 +40,13 @@ pub struct AppStatus {
 }
 
 impl AppStatus {
+    /// Whether a release must stay. The last one does, because the next release's number follows from it.
+    pub fn needs_release(&self, number: u64) -> bool {
+        let last = self.releases.keys().next_back().copied();
+        [self.live, self.next, last].contains(&Some(number))
+            || self.instances.values().any(|instance| instance.release == number)
+    }
+
     /// The web instances of a release that are not draining.
     pub fn web_of(&self, release: u64) -> impl Iterator<Item = (Epoch, &Instance)> {
         let all = self.instances.iter().map(|(epoch, instance)| (*epoch, instance));

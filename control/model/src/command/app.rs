@@ -25,7 +25,8 @@ pub struct CreateArchive {
     pub held_by: NodeId,
 }
 
-/// Deletes an archive. Refused as stale while the archive is in use.
+/// Deletes an archive. Refused as stale while the archive is in use. From level 5 on, a person's command also deletes the former
+/// releases that use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteArchive {
     pub id: ImageId,

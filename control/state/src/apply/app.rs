@@ -308,12 +308,7 @@ pub(super) fn restart_waiting(status: &mut AppStatus, now: Timestamp) {
 /// Forgets the oldest releases, starting with those that were never live.
 pub(super) fn prune_releases(status: &mut AppStatus) {
     while status.releases.len() > RELEASES_KEPT {
-        let last = status.releases.keys().next_back().copied();
-        let is_needed = |number: u64| {
-            [status.live, status.next, last].contains(&Some(number))
-                || status.instances.values().any(|instance| instance.release == number)
-        };
-        let spare = status.releases.iter().filter(|(number, _)| !is_needed(**number));
+        let spare = status.releases.iter().filter(|(number, _)| !status.needs_release(**number));
         let Some((number, _)) = spare.min_by_key(|(number, it)| (it.phase.was_live(), **number)) else {
             return;
         };

@@ -34,12 +34,20 @@ impl Effect for CreateArchive {
 
 impl Effect for DeleteArchive {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let is_archive = change.state.compute.images.get(&self.id).is_some_and(|image| image.is_archive);
-        if !is_archive || change.state.archives_in_use().contains(&self.id) {
-            return Err(stale("it is gone, or in use"));
+        let is_planned = matches!(change.actor, Actor::Leader(_));
+        if is_planned || change.state.level < Level::FIFTH {
+            return change.delete_unused_archive(self.id);
         }
-        change.forget_image(self.id);
-        Ok(())
+
+        change.whole(|change| {
+            for (app, number) in change.state.releases_using(self.id).collect::<Vec<_>>() {
+                let status = change.app_status(app);
+                if !status.needs_release(number) {
+                    status.releases.remove(&number);
+                }
+            }
+            change.delete_unused_archive(self.id)
+        })
     }
 }
 
@@ -70,10 +78,19 @@ fn user_of(actor: Actor) -> Option<UserId> {
 }
 
 impl Change<'_> {
+    pub(super) fn delete_unused_archive(&mut self, id: ImageId) -> Verdict {
+        let is_archive = self.state.compute.images.get(&id).is_some_and(|image| image.is_archive);
+        if !is_archive || self.state.archives_in_use().contains(&id) {
+            return Err(stale("it is gone, or in use"));
+        }
+        self.forget_image(id);
+        Ok(())
+    }
+
     /// Deletes an archive, unless it is another user's or a release uses it.
     pub(super) fn delete_upload_of(&mut self, actor: Actor, id: ImageId) {
         if self.state.compute.images.get(&id).is_some_and(|it| it.uploaded_by == user_of(actor)) {
-            let _ = DeleteArchive { id }.apply(self);
+            let _ = self.delete_unused_archive(id);
         }
     }
 
@@ -88,6 +105,7 @@ impl Change<'_> {
     pub(super) fn create_archive(&mut self, asked: &CreateArchive) -> Verdict {
         if !self.state.compute.images.contains_key(&asked.id) && self.has_valid_size(asked) {
             self.state.known_project(asked.project)?;
+            self.state.may_store(asked.project, asked.content.size_bytes)?;
         }
         self.store_archive(asked)
     }

@@ -25,6 +25,12 @@ impl Effect for RegisterImage {
         if change.state.compute.images.contains_key(&self.id) {
             return Err(Rejection::IdTaken { subject: Subject::Image(self.id) });
         }
+        // A snapshot is empty at first, and needs room to grow. One that expires holds what a revert replaces.
+        let expires = self.changes.iter().any(|change| matches!(change, ImageChange::ExpiresAt(_)));
+        if self.pending == Pending::InReplicas && !expires {
+            change.state.may_store(self.project, 1)?;
+        }
+
         let progress = ImageChange::Progress { from: Pending::Queued, to: self.pending.clone() };
         change.whole(|change| {
             change.add_image(self.id, self.project, &self.name, self.visibility)?;
@@ -47,6 +53,10 @@ impl Effect for FillImage {
             return Err(unfit(format!("image {}", image.name), node, obstacle));
         }
         let (project, source) = (image.project, image.source);
+        // A snapshot's data was the project's already, and a volume may be waiting for its file.
+        if !image.is_in_replicas() {
+            change.state.may_store(project, self.content.size_bytes)?;
+        }
         change.store_image(self.id, &self.content, self.held_by);
         image_mut(change.state, self.id).checksums.clone_from(&self.checksums);
         if self.firmware == Firmware::Uefi {

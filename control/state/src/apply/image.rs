@@ -52,6 +52,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     if let Some(class) = create.origin.as_ref().and_then(|origin| origin.class) {
         change.state.accepts_class(create.project, class, node)?;
     }
+    change.state.may_store(create.project, create.content.size_bytes)?;
     change.add_image(create.id, create.project, &create.name, create.visibility)?;
     change.store_image(create.id, &create.content, create.held_by);
     Ok(())

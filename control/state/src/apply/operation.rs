@@ -8,10 +8,11 @@
 //! - A restart that fails ends its drain, unless the server is down after the order to reboot.
 
 use scp_model::{
-    Command, Epoch, Kind, NodeId, OperationId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    Actor, Command, Epoch, Kind, Level, NodeId, OperationId, ProjectId, Rejection, ResourceId, ResourceKey,
+    Subject,
     command::{
-        ChangeResource, DeleteArchive, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair,
-        DeleteProject, DeleteResource, DeleteVm,
+        ChangeResource, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject,
+        DeleteResource, DeleteVm,
     },
     database::Database,
     message,
@@ -47,7 +48,13 @@ impl Effect for ChangeOperation {
             OperationChange::Start { work, runner } => return change.start_operation(id, work, runner),
             OperationChange::Assign { epoch, runner } => {
                 state.known_node(runner)?;
-                Operation { runner, epoch: next, progress, ..state.operation_at(id, epoch)? }
+                let operation = state.operation_at(id, epoch)?;
+                // A runner hands a copy over only before it has read anything, so that is no attempt.
+                let has_only_waited = state.level >= Level::FIFTH
+                    && !matches!(change.actor, Actor::Leader(_))
+                    && !matches!(operation.work, Work::Workflow(_));
+                let attempts = operation.attempts.saturating_sub(has_only_waited.into());
+                Operation { runner, epoch: next, attempts, progress, ..operation }
             }
             OperationChange::Claim { epoch, runner } => {
                 let mut operation = state.operation_of(id, epoch, runner)?;
@@ -343,9 +350,7 @@ impl Change<'_> {
     /// Deletes an object that an operation created. Returns whether it is gone or being deleted.
     fn delete_created(&mut self, subject: Subject) -> bool {
         let deleted = match subject {
-            Subject::Image(id) => {
-                DeleteArchive { id }.apply(self).or_else(|_| DeleteImage { id }.apply(self))
-            }
+            Subject::Image(id) => self.delete_unused_archive(id).or_else(|_| DeleteImage { id }.apply(self)),
             Subject::Resource(key) if key.kind == Kind::Volume && self.state.goes_with_its_vm(key) => Ok(()),
             Subject::Resource(key) => DeleteResource { key }.apply(self),
             Subject::Vm(vm) => DeleteVm { vm }.apply(self),

@@ -151,6 +151,7 @@ impl Change<'_> {
     }
 
     fn recreate_image(&mut self, create: &CreateImage, settings: &ImageSettings) -> Verdict {
+        self.state.may_store(create.project, create.content.size_bytes)?;
         self.add_image(create.id, create.project, &create.name, create.visibility)?;
         let compute = &mut self.state.compute;
         if let Some(image) = compute.images.get_mut(&create.id) {

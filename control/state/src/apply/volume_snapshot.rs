@@ -72,6 +72,10 @@ impl State {
     pub(super) fn make_standalone(&mut self, id: ImageId) -> Verdict {
         let image = self.known_image(id)?;
         self.can_copy_snapshot(image)?;
+        if image.is_in_replicas() {
+            let growth_bytes = image.content.virtual_size_bytes.saturating_sub(self.counted_mib(image) << 20);
+            self.may_store(image.project, growth_bytes)?;
+        }
         if let Some(source) = image.source
             && let Some(snapshot) = self.snapshot_mut(source.volume, id)
         {

@@ -223,6 +223,10 @@ impl State {
                 Subject::Resource(key) => self.resources.get(&key).filter(|it| !it.is_trashed()).map(|it| {
                     self.without_shared_vcpus(index::takes_of(&it.spec), index::members_of(&it.spec))
                 }),
+                Subject::Image(id) if self.level >= scp_model::Level::FIFTH => {
+                    let disk_mib = self.compute.images.get(&id).map_or(0, |image| self.counted_mib(image));
+                    Some(Resources { disk_mib, ..Resources::default() })
+                }
                 _ => None,
             };
             usage.resources = usage.resources.minus(takes.unwrap_or_default());

@@ -13,6 +13,7 @@ use scp_model::{
     endpoint::NodeAddress,
     holding::Holding,
     iscsi::{ISCSI_PORT, IscsiExport, target_namespace},
+    migration::Migration,
     network::node::NetNumber,
     node::Node,
     resource::Resource,
@@ -183,6 +184,13 @@ impl Builder<'_> {
             })
         });
         let backends = backends.collect();
+        // The router of a guest's node makes its connections, so they do not move with the guest.
+        let moving = members
+            .iter()
+            .filter(|vm| vm.control.migration.as_deref().is_some_and(Migration::is_in_progress));
+        let migrating: BTreeSet<String> =
+            moving.filter_map(|vm| Some(member_id(resource.id, vm.placement?.epoch))).collect();
+
         let host = match &balancer.front {
             Front::Http(site) => {
                 self.site(resource, site);
@@ -209,7 +217,17 @@ impl Builder<'_> {
             balancer.health_path.clone().map_or(Check::Connect, |path| Check::Succeeds { host, path });
         let LoadBalancer { is_sticky, is_round_robin, .. } = *balancer;
         let monitor = balancer.monitor.clone();
-        let pool = Pool { backends, check, is_sticky, is_round_robin, monitor, ..Pool::default() };
+        let holds_requests = !migrating.is_empty();
+        let pool = Pool {
+            backends,
+            check,
+            is_sticky,
+            is_round_robin,
+            monitor,
+            holds_requests,
+            migrating,
+            ..Pool::default()
+        };
         self.routing.pools.insert(pool_name(resource.key()), pool);
     }
 

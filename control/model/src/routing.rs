@@ -90,9 +90,12 @@ pub struct Pool {
     /// If `None`, the frequency of backend checks follows the traffic.
     #[serde(default)]
     pub monitor: Option<Monitor>,
-    /// An HTTP request waits for a backend instead of failing, because the pool's backend restarts at times.
+    /// A client waits for a backend instead of failing, because the pool's backend restarts or pauses at times.
     #[serde(default)]
     pub holds_requests: bool,
+    /// The ids of backends whose connections are about to break. They get new ones only if no other backend is usable.
+    #[serde(default)]
+    pub migrating: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -45,7 +45,7 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
     let counted = server.connections.token();
     let line = gateway::read_request(&mut stream).await?;
     match line.split_once(' ').unwrap_or((&line, "")) {
-        ("pool", name) => relay(stream, tcp::open_pool(&server, name).await).await,
+        ("pool", name) => relay(stream, tcp::open_pool(&server, name, tcp::BACKEND_WAIT).await).await,
         ("backend", id) => relay(stream, tcp::open_local(&server, id).await).await,
         _ if line == TUNNEL => {
             reply(&mut stream, &Ok(())).await?;

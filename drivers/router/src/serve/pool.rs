@@ -1,6 +1,7 @@
 //! A pool: chooses a backend, and counts requests.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -17,6 +18,8 @@ pub(super) const STICKY_COOKIE_PREFIX: &str = "scp_route_";
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer connection timeout for the last healthy backend, because a slow response is better than an error.
 pub(super) const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a client waits for a backend of a pool that holds requests.
+pub(super) const HOLD_TIME: Duration = Duration::from_secs(30);
 
 pub(super) struct Member {
     pub backend: Arc<Backend>,
@@ -28,6 +31,7 @@ pub(super) struct Pool {
     pub check: Check,
     pub has_inner_tls: bool,
     pub holds_requests: bool,
+    pub migrating: BTreeSet<String>,
     is_round_robin: bool,
     pub monitor: Option<scp_model::site::Monitor>,
     /// The name of the sticky session cookie. It differs between pools, because one host may have several pools.
@@ -59,6 +63,7 @@ impl Pool {
             check: spec.check.clone(),
             has_inner_tls: spec.has_inner_tls,
             holds_requests: spec.holds_requests,
+            migrating: spec.migrating.clone(),
             is_round_robin: spec.is_round_robin,
             monitor: spec.monitor.clone(),
             cookie: spec
@@ -80,8 +85,8 @@ impl Pool {
         self.members.iter().map(|member| &member.backend)
     }
 
-    /// Chooses among the backends that have not been tried. Prefers a healthy one, then the sticky cookie's,
-    /// then the least busy.
+    /// Chooses among the backends that have not been tried. Prefers a healthy one, then one that does not migrate,
+    /// then the sticky cookie's, then the least busy.
     pub fn choose(&self, tried: &[Arc<Backend>], sticky: Option<&str>) -> Option<Choice> {
         let turn = {
             let mut usage = lock(&self.usage);
@@ -99,7 +104,9 @@ impl Pool {
         let first = turn.checked_rem(eligible().count()).unwrap_or(0);
         let rotated = eligible().skip(first).chain(eligible().take(first));
         let load = |backend: &Backend| if self.is_round_robin { 0 } else { backend.active() };
-        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), load(it)));
+        let backend = rotated.min_by_key(|backend| {
+            (self.migrating.contains(&backend.id), sticky != Some(&backend.cookie), load(backend))
+        });
         // Fall back to any candidate, because another thread may have marked all eligible backends as unhealthy meanwhile.
         let backend = backend.or_else(|| candidates().next())?;
         let is_last = usable == 1 || candidates().count() == 1;

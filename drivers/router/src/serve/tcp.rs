@@ -21,11 +21,11 @@ use super::{
     Server,
     backend::Lease,
     listeners::Endpoint,
-    pool::{Choice, LAST_CONNECT_TIMEOUT},
+    pool::{Choice, HOLD_TIME, LAST_CONNECT_TIMEOUT},
 };
 
 /// How long to wait for a backend. It is less than the 5 s for which `gateway::answer` waits.
-const BACKEND_WAIT: Duration = Duration::from_secs(4);
+pub(super) const BACKEND_WAIT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long to wait for an unknown backend to appear in the configuration. The requesting node may have
 /// learned of it a moment before this node.
@@ -49,7 +49,8 @@ pub(super) fn spawn(
     let (connections, server) = (&server.connections, server.clone());
     connections.spawn(async move {
         let _permit = permit;
-        let opened = open_pool(&server, &pool).await?;
+        let is_held = server.table().pools.get(&pool).is_some_and(|pool| pool.holds_requests);
+        let opened = open_pool(&server, &pool, if is_held { HOLD_TIME } else { BACKEND_WAIT }).await?;
 
         let mut tables = server.table.subscribe();
         let refused =
@@ -61,8 +62,8 @@ pub(super) fn spawn(
     });
 }
 
-/// Waits a few seconds for a backend that accepts.
-pub(super) async fn open_pool(server: &Server, name: &str) -> io::Result<Opened> {
+/// Waits for a backend that accepts.
+pub(super) async fn open_pool(server: &Server, name: &str, patience: Duration) -> io::Result<Opened> {
     let mut reason = "it has none".to_owned();
     let search = async {
         let (mut tables, mut tried) = (server.table.subscribe(), Vec::new());
@@ -85,7 +86,7 @@ pub(super) async fn open_pool(server: &Server, name: &str) -> io::Result<Opened>
             tried.push(lease.clone());
         }
     };
-    let opened = timeout(BACKEND_WAIT, search).await;
+    let opened = timeout(patience, search).await;
     opened.map_err(|_| io::Error::other(format!("no backend of the pool {name} is available: {reason}")))
 }
 

@@ -68,6 +68,25 @@ async fn a_listener_admits_only_its_sources_and_closes_the_connections_of_a_remo
 }
 
 #[tokio::test]
+async fn a_migrating_backend_gets_new_connections_only_if_no_other_accepts() {
+    let rig = Rig::new();
+    let _echoes = ["a", "b"].map(echo);
+    let migrating = |other: &str| {
+        let mut routing = routing([rig.near.backend("a"), rig.near.backend(other)]);
+        routing.listeners.push(listener(None));
+        pool(&mut routing).migrating.insert("a".into());
+        routing
+    };
+
+    for (other, expected) in [("b", b'b'), ("unused", b'a')] {
+        rig.apply(&migrating(other)).await;
+        for _ in 0..4 {
+            assert_eq!(soon(tcp(BALANCER).await.read_u8()).await.unwrap(), expected);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_listener_follows_its_namespace() {
     let rig = Rig::new();
     let _echo = echo("a");

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::serve::{
     backend::Lease,
-    pool::{Choice, Pool, STICKY_COOKIE_PREFIX},
+    pool::{Choice, HOLD_TIME, Pool, STICKY_COOKIE_PREFIX},
 };
 
 const BACKENDS_TRIED_MAX: usize = 8;
@@ -27,8 +27,7 @@ const BACKENDS_TRIED_MAX: usize = 8;
 /// crash them all.
 const BACKENDS_SENT_TO_MAX: usize = 2;
 const SERVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a request waits for a backend that restarts, and how often it tries.
-const HOLD_TIME: Duration = Duration::from_secs(30);
+/// How often a request tries a backend that restarts.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Forward<'a> {

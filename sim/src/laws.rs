@@ -360,7 +360,7 @@ fn addresses_are_answered_once(state: &State) -> Result<(), String> {
     let mut answered = BTreeMap::new();
     for node in state.nodes.keys() {
         let order = node_network(state, *node);
-        for floating in order.routers.values().flat_map(|router| &router.floating) {
+        for floating in order.routers.values().flat_map(|router| router.answered()) {
             if let Some(other) = answered.insert(floating.address, *node) {
                 return Err(format!("{other} and {node} are both to answer for {}", floating.address));
             }

@@ -8,7 +8,7 @@ use scp_model::{
     Command, ProjectId, Report, ResourceId, VmId,
     command::{BindVm, ChangeResource, CreateResource, CreateVm, DrainNode, VmAttachments},
     network::{
-        node::{ForwardProtocol, LeadsTo, Router},
+        node::{Duty, ForwardProtocol, LeadsTo, Router},
         options::AddressPair,
         spec::{ExternalNetwork, FloatingIp, Port, PortForward, VmNetwork},
         uplink::UplinkState,
@@ -155,7 +155,7 @@ fn one_node_leads_the_floating_ip_of_a_vip_port_to_all_its_load_balancers() {
                 services.filter(|it| !it.outside.is_empty()).map(|it| it.first_port).collect();
             let forwarded = router.floating.iter().flat_map(|it| it.forwards()).map(|it| it.port);
             assert_eq!(forwarded.filter(|port| *port != 2222).collect::<Vec<_>>(), open);
-            found.extend(open.into_iter().map(|port| (town.node(name), port)));
+            found.extend(router.duties.values().map(|duty| (*duty, town.node(name), open.clone())));
         }
         found
     };
@@ -163,6 +163,17 @@ fn one_node_leads_the_floating_ip_of_a_vip_port_to_all_its_load_balancers() {
 
     let floating = FloatingIp { port: Some(vip), ..FloatingIp::of_network(ResourceId::from_u128(1)) };
     make(&mut town, ResourceId::from_u128(4), project, Spec::FloatingIp(floating));
-    let node = town.state.entrance(vip).expect("a node is up");
-    assert_eq!(public(&town), [(node, 80), (node, 443)]);
+    let with = |town: &Town, wanted: Duty| {
+        let nodes =
+            public(town).into_iter().filter(|(duty, _, ports)| *duty == wanted && *ports == [80, 443]);
+        nodes.map(|(_, node, _)| node).collect::<Vec<_>>()
+    };
+    let first = town.state.entrance(vip).expect("a node is up");
+    assert_eq!(with(&town, Duty::Active), [first]);
+
+    // The address moves to the node that stood by, and the drained node keeps its router for the open connections.
+    let standby = with(&town, Duty::Standby);
+    town.lead(Command::DrainNode(DrainNode { node: first, keeps_data: false })).expect("it drains");
+    assert_eq!(with(&town, Duty::Active), standby);
+    assert!(with(&town, Duty::Standby).contains(&first));
 }

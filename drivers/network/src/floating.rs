@@ -69,10 +69,8 @@ struct Behind {
 pub(crate) type Devices = Vec<Option<String>>;
 
 pub(crate) fn ordered(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
-    let all = order
-        .routers
-        .iter()
-        .flat_map(|(router, behind)| behind.floating.iter().map(move |one| (router, one)));
+    let all =
+        order.routers.iter().flat_map(|(router, behind)| behind.answered().map(move |one| (router, one)));
     let on = |uplink: usize, behind| Some(Ordered { uplink, device: devices.get(uplink)?.clone()?, behind });
     let ordered = all.filter_map(|(router, floating)| {
         let behind = Behind { router: *router, leads_to: floating.leads_to.clone() };

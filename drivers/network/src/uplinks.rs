@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use scp_model::network::node::{NodeNetwork, Uplink};
+use scp_model::network::node::{NodeNetwork, Router, Uplink};
 
 use crate::{
     Config, Missing, NetworkError,
@@ -41,7 +41,7 @@ impl Found {
 
     /// Fails, with a remedy, if the node cannot answer for some floating IPs.
     pub(crate) fn check(&self, order: &NodeNetwork) -> Result<(), NetworkError> {
-        let used = order.routers.values().flat_map(|router| &router.floating);
+        let used = order.routers.values().flat_map(Router::answered);
         let own = order.own.iter().map(|own| (own.address, own.uplink));
         let used = used.map(|floating| (floating.address, floating.uplink)).chain(own);
         let homeless = used.filter(|(_, uplink)| self.device(*uplink).is_none());

@@ -6,14 +6,14 @@ use scp_model::{
     ResourceId,
     network::{
         IpRange,
-        node::{Floating, Forward, ForwardProtocol, LeadsTo, Service},
+        node::{Floating, Service},
         spec::Port,
     },
     resource::{Of, Resource},
     site::LoadBalancer,
 };
 
-use super::{Builder, ipv4};
+use super::{Builder, ipv4, services::same_ports};
 
 fn service(address: Ipv4Addr, port: u16, outside: BTreeSet<IpRange>) -> Service {
     Service { address: address.into(), first_port: port, last_port: port, outside }
@@ -27,7 +27,7 @@ pub(super) fn at_own_address(resource: &Resource) -> Option<Service> {
 
 impl Builder<'_> {
     /// Returns the network services of the load balancers whose virtual IP is on this port. If this node
-    /// answers for the port's floating IP, also forwards exactly the balancers' TCP ports from that address.
+    /// has a duty for the port's floating IP, also forwards exactly the balancers' TCP ports from that address.
     pub(super) fn listeners(&mut self, id: ResourceId, port: &Port) -> Vec<Service> {
         let state = self.state;
         let numbers: Vec<u16> = state.balancers_at(id).filter_map(|(_, it)| it.private_port()).collect();
@@ -35,12 +35,12 @@ impl Builder<'_> {
         let Some(to) = address else { return Vec::new() };
         let is_routed =
             state.subnets_of(port.network).any(|it| it.range.contains(to.into()) && state.is_routed(it));
-        let floating = self.floating(id, port).filter(|_| is_routed && state.entrance(id) == Some(self.me));
         let mut outside = BTreeSet::new();
-        if let Some(floating) = floating {
-            let forward = |port: u16| Forward { protocol: ForwardProtocol::Tcp, port, to, to_port: port };
-            let leads_to = LeadsTo::Forwards(numbers.iter().copied().map(forward).collect());
-            self.router.floating.push(Floating { leads_to, ..floating });
+        if is_routed
+            && let Some(floating) = self.floating(id, port)
+            && let Some(duty) = state.duty(id, self.me)
+        {
+            self.add_duty(duty, Floating { leads_to: same_ports(to, &numbers), ..floating });
             outside.insert("0.0.0.0/0".parse::<IpRange>().expect("the constant is a range"));
         }
         numbers.into_iter().map(|number| service(to, number, outside.clone())).collect()

@@ -4,6 +4,7 @@
 //! A port follows its VM's placement, so the VM's former node loses the traffic as soon as the other nodes learn of that.
 
 mod balancers;
+mod services;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,14 +14,14 @@ use std::{
 use scp_model::{
     Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey, Unit,
     database::Database,
-    iscsi::{ISCSI_PORT, IscsiExport},
+    iscsi::IscsiExport,
     network::{
         IpRange,
         egress::{CONNECTIONS_MAX, Tenant},
         node::{
-            DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, Mac, NetNumber,
-            NodeNetwork, OwnFloating, Policy, PortFilter, Protocol, RemotePort, Router, Rule, Segment,
-            Service, Source, Subnet,
+            DnsName, Entrance, Floating, Forward, LeadsTo, LocalPort, Mac, NetNumber, NodeNetwork,
+            OwnFloating, Policy, PortFilter, Protocol, RemotePort, Router, Rule, Segment, Service, Source,
+            Subnet,
         },
         spec::{self, ExternalNetwork, FloatingIp, Network, Port},
     },
@@ -95,25 +96,20 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
     });
     let guests = guests.chain(instances);
-    let entered =
-        state.each::<Database>().filter(|(it, database)| is_entered_here(state, me, it.id, database));
+    // The node need not host a member of a public database, because every node runs a database proxy.
+    let public = state.each::<Database>().filter(|(_, database)| database.outside.is_some());
+    let entered = public.filter(|(resource, _)| state.duty(resource.id, me).is_some());
     let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
     let forwarding = forwarding.filter_map(|(_, _, floating)| floating.forwards.first());
     let forwarded = forwarding.filter_map(|forward| Some(state.spec_of::<Port>(forward.port)?.network));
     let exports =
         state.each::<IscsiExport>().filter(|(_, export)| state.server_of(export.volume) == Some(me));
     let guests = guests.chain(exports.filter_map(|(_, export)| export.network));
-    let vips = state.public_vip_ports().filter(|port| state.entrance(*port) == Some(me));
+    let vips = state.public_vip_ports().filter(|port| state.duty(*port, me).is_some());
     let guests = guests.chain(vips.filter_map(|port| Some(state.spec_of::<Port>(port)?.network)));
     let here: BTreeSet<ResourceId> =
         guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
     here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
-}
-
-/// Whether this node answers for the database's external address. The node need not host a member, because
-/// every node runs a database proxy.
-fn is_entered_here(state: &State, me: NodeId, id: ResourceId, database: &Database) -> bool {
-    database.outside.is_some() && state.entrance(id) == Some(me)
 }
 
 /// A set of networks joined by a router, or a single network without one.
@@ -391,45 +387,6 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns the network services through which guests reach a database. They also serve external clients
-    /// if this node answers for the database's external address.
-    fn services(&mut self, id: ResourceId, database: &Database) -> Vec<Service> {
-        let ports = [0, 1].map(|further| database.engine.port() + further);
-        let outside =
-            database.outside.as_ref().filter(|_| is_entered_here(self.state, self.me, id, database));
-        let uplink =
-            self.uplinks.iter().position(|network| outside.is_some_and(|it| it.external == Some(*network)));
-        let inside = ipv4(&database.addresses);
-        if let (Some(address), Some(uplink), Some(to)) = (outside.and_then(|it| it.address), uplink, inside) {
-            let forward = |port| Forward { protocol: ForwardProtocol::Tcp, port, to, to_port: port };
-            let leads_to = LeadsTo::Forwards(ports.map(forward).into());
-            self.router.floating.push(Floating { address, uplink, leads_to });
-        }
-        let service = |address: &IpAddr| Service {
-            address: *address,
-            first_port: ports[0],
-            last_port: ports[1],
-            outside: outside.map(|it| it.from.clone()).unwrap_or_default(),
-        };
-        database.addresses.iter().map(service).collect()
-    }
-
-    /// Returns the network service for an iSCSI export's portal, if this node serves the exported volume.
-    fn portal(&mut self, export: &IscsiExport) -> Option<Service> {
-        let (external, address) =
-            export.portal().filter(|_| self.state.server_of(export.volume) == Some(self.me))?;
-        let (uplink, to) =
-            (self.uplinks.iter().position(|network| *network == external)?, export.inner_address?);
-        let forward = Forward { protocol: ForwardProtocol::Tcp, port: ISCSI_PORT, to, to_port: ISCSI_PORT };
-        self.router.floating.push(Floating { address, uplink, leads_to: LeadsTo::Forwards(vec![forward]) });
-        Some(Service {
-            address: to.into(),
-            first_port: ISCSI_PORT,
-            last_port: ISCSI_PORT,
-            outside: export.allow.clone(),
-        })
-    }
-
     /// Returns the index of the firewall policy that combines the rules of the port's security groups.
     fn policy(&mut self, id: ResourceId, port: &Port) -> usize {
         let policy = if scp_mutant::on("groups-admit-everybody") {
@@ -493,6 +450,7 @@ pub fn is_same(a: &State, b: &State) -> bool {
         && a.nodes.ptr_eq(&b.nodes)
         && a.tunnel_encryption() == b.tunnel_encryption()
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
-        && a.public_vip_ports().all(|port| a.entrance(port) == b.entrance(port))
+        && a.public_vip_ports()
+            .all(|port| a.nodes.keys().all(|node| a.duty(port, *node) == b.duty(port, *node)))
         && a.each::<IscsiExport>().all(|(_, it)| a.server_of(it.volume) == b.server_of(it.volume))
 }

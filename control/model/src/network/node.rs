@@ -103,6 +103,8 @@ pub struct Router {
     pub policies: Vec<Policy>,
     /// The floating IPs that this node serves: those of its own guests, and those for which it does the port forwarding.
     pub floating: Vec<Floating>,
+    /// The addresses in `floating` that lead to a [`Service`]. Their connections end on a node, and stay there when they move.
+    pub duties: BTreeMap<Ipv4Addr, Duty>,
     /// The node that does the port forwarding for the router's floating IPs (the *entrance*). Set only if that is another node.
     pub entrance: Option<Entrance>,
     /// Static routes. Each next hop is in one of the router's subnets.
@@ -119,6 +121,22 @@ pub struct Router {
     /// Ports of guests that are being migrated here. Their tap devices exist but are not bridged yet, because
     /// traffic still goes to the source node.
     pub arriving: BTreeMap<ResourceId, VmId>,
+}
+
+impl Router {
+    /// The floating IPs that this node answers for.
+    pub fn answered(&self) -> impl Iterator<Item = &Floating> {
+        self.floating.iter().filter(|floating| self.duties.get(&floating.address) != Some(&Duty::Standby))
+    }
+}
+
+/// What a node does for the floating IP of a [`Service`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Duty {
+    /// It answers for the address.
+    Active,
+    /// It has everything else in place: to take the address over, or to finish its connections after it has left.
+    Standby,
 }
 
 /// The node that answers for all of a router's floating IPs that have port forwards. The guests' replies go

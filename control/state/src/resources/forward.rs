@@ -10,7 +10,10 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, NodeId, Rejection, ResourceId, ResourceKey,
-    network::spec::{FloatingIp, Port, PortForward},
+    network::{
+        node::Duty,
+        spec::{FloatingIp, Port, PortForward},
+    },
     node::Node,
     resource::{Of, Resource},
 };
@@ -111,16 +114,36 @@ impl State {
     /// The node through which external clients reach `to`: a database, a load balancer's VIP port, or
     /// networks with port forwards. Any node that can run VMs could take this role.
     pub fn entrance(&self, to: ResourceId) -> Option<NodeId> {
-        let draw = |node: NodeId| node.0 ^ (to.0.as_u128() as u64);
-        let up = self.nodes.values().filter(|node| node.is_up());
-        let dead_uplinks = |node: &Node| {
-            let dead = node.uplinks.keys().filter(|external| self.must_avoid_uplink(node.id, **external));
-            dead.filter(|external| self.is_entered_from(to, **external)).count()
-        };
-        let first = up.min_by_key(|node| {
+        let first = self.nodes_up().min_by_key(|node| {
             let is_banned = self.is_vip_banned(to, node);
-            (is_banned, dead_uplinks(node), node.draining, !node.profile.compute.runs_vms(), draw(node.id))
+            let is_unfit = !node.profile.compute.runs_vms();
+            (is_banned, self.dead_uplinks(to, node), node.draining, is_unfit, draw(to, node))
         });
         first.map(|node| node.id)
     }
+
+    /// What a node does for the external address of a database or a VIP port. A node stands by if one drain, or the end of
+    /// one, can move the address to it or has moved the address away from it.
+    pub fn duty(&self, to: ResourceId, me: NodeId) -> Option<Duty> {
+        if self.entrance(to) == Some(me) {
+            return Some(Duty::Active);
+        }
+
+        let is_fit = |node: &&Node| node.profile.compute.runs_vms() && !self.is_vip_banned(to, node);
+        let rank = |node: &Node| (self.dead_uplinks(to, node), draw(to, node));
+        let own = self.nodes_up().filter(is_fit).find(|node| node.id == me)?;
+        let ahead = self.nodes_up().filter(is_fit).filter(|node| !node.draining && rank(node) < rank(own));
+        (ahead.count() < 2).then_some(Duty::Standby)
+    }
+
+    /// The number of external networks that lead to `to`, and that the node is cut off from.
+    fn dead_uplinks(&self, to: ResourceId, node: &Node) -> usize {
+        let dead = node.uplinks.keys().filter(|external| self.must_avoid_uplink(node.id, **external));
+        dead.filter(|external| self.is_entered_from(to, **external)).count()
+    }
+}
+
+/// Spreads the entrances over the nodes.
+fn draw(to: ResourceId, node: &Node) -> u64 {
+    node.id.0 ^ (to.0.as_u128() as u64)
 }

@@ -270,6 +270,7 @@ impl Tenants {
             routes: self.routes.clone(),
             inner_ranges: self.routes.iter().map(|route| route.to).collect(),
             arriving: Default::default(),
+            duties: Default::default(),
             lan: self.bridged.contains(&number).then(|| lan(servers, &ports, Epoch(self.epoch))),
             shared: self.shared.clone(),
         }

@@ -78,7 +78,9 @@ impl Claims {
 
     /// The claims of a login that has just been checked.
     pub fn of_login(cluster: &dyn Cluster, login: &CheckedLogin<'_>, expires_at: Timestamp) -> Self {
-        let claims = Self::new(cluster, &login.state, login.user, expires_at);
+        // The login itself may have found that the directory's password is new, and ended the earlier logins.
+        let user = login.state.tenancy.users.get(&login.user.id).unwrap_or(login.user);
+        let claims = Self::new(cluster, &login.state, user, expires_at);
         match login.standing {
             Standing::Recorded => claims,
             Standing::Provisional => {

@@ -83,6 +83,10 @@ pub struct ExternalAccount {
     pub groups: BTreeSet<String>,
     /// The identity provider reports the account as disabled or deleted. The provider can enable the user again.
     pub has_left: bool,
+    /// When the password was last changed, by the LDAP directory's clock; zero if the directory has no record of a change.
+    /// `None` until the directory was asked.
+    #[serde(default, with = "Since::<5>")]
+    pub password_changed_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -55,7 +55,7 @@ impl AccessRule {
 /// A person from an identity provider (LDAP or OpenID Connect), who needs no role in the city.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
-    /// `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token.
+    /// `PROVIDER PROOF ACCOUNT`.
     pub subject: String,
     /// The name that sites get: the login name as the directory spells it, with a number for a namesake.
     pub user: String,
@@ -76,8 +76,9 @@ impl Person {
         self.subject_part(0)
     }
 
-    /// The encrypted refresh token; empty if there is none.
-    pub fn refresh_token(&self) -> &str {
+    /// What a recheck of the login needs: the encrypted OpenID refresh token, or the time at which the LDAP password was set.
+    /// It can be empty.
+    pub fn proof(&self) -> &str {
         self.subject_part(1)
     }
 

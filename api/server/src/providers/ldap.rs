@@ -12,7 +12,7 @@ use rustls::{
 };
 use scp_model::Timestamp;
 
-use super::{Account, Opened, lockout::Policy};
+use super::{Account, Opened, lockout::Policy, password};
 
 /// Timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -20,7 +20,7 @@ const ACTIVE_DIRECTORY_CAPABILITY: &str = "1.2.840.113556.1.4.800";
 /// The result codes of a refused bind: constraint violation, inappropriate authentication, invalid credentials, unwilling to perform.
 const REFUSED: [u32; 4] = [19, 48, 49, 53];
 /// Milliseconds from 1601, the epoch of `accountExpires`, to 1970.
-const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
+pub(super) const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 /// The window for an OpenLDAP policy that never forgets failures. Waiting forever would be a lockout of its own.
 const ENDLESS_WINDOW_S: u64 = 86_400;
 #[rustfmt::skip]
@@ -33,6 +33,7 @@ const ANY: &str = "(objectClass=*)";
 const ATTRIBUTES: &[&str] = &[
     "objectGUID", "entryUUID", "sAMAccountName", "userPrincipalName", "uid", "displayName", "cn", "mail",
     "userAccountControl", "accountExpires", "pwdAccountLockedTime", "nsAccountLock", "shadowExpire",
+    "pwdLastSet", "whenChanged", "pwdChangedTime", "pwdUpdateTime", "krbLastPwdChange", "sambaPwdLastSet", "shadowLastChange",
 ];
 
 /// A directory's verdict on a password.
@@ -343,6 +344,7 @@ impl Connection {
             login: entry.login(),
             person: super::person(&entry.text(&["displayName", "cn"]), &entry.text(&["mail"])),
             groups: groups.iter().map(Entry::group_name).collect(),
+            password_changed_at: Some(password::changed_at(|name| entry.text(&[name]))),
         }))
     }
 

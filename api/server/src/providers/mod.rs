@@ -10,17 +10,19 @@
 //! - A password goes only to the first directory that knows the name, and only over TLS.
 //! - A login with a local user's name contacts no directory.
 //! - Wrong passwords [stay below](lockout) the directory's lockout threshold, and none is tried for a service account.
+//! - A changed LDAP password ends the logins that were made with the earlier one.
 //! - An outage disables nobody.
 
 pub(crate) mod ldap;
 mod lockout;
 pub(crate) mod oidc;
+mod password;
 pub(crate) mod users;
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use scp_model::{
-    Name,
+    Name, Timestamp,
     provider::{ExternalAccount, Person, Provider},
     secret,
 };
@@ -94,8 +96,15 @@ impl Opened {
     }
 
     pub(crate) fn link(&self, account: &Account) -> ExternalAccount {
-        let Account { subject, login, groups, .. } = account.clone();
-        ExternalAccount { provider: self.name.clone(), subject, login, groups, has_left: false }
+        let Account { subject, login, groups, password_changed_at, .. } = account.clone();
+        ExternalAccount {
+            provider: self.name.clone(),
+            subject,
+            login,
+            groups,
+            has_left: false,
+            password_changed_at,
+        }
     }
 }
 
@@ -120,6 +129,8 @@ pub(crate) struct Account {
     pub person: Person,
     /// Group names; see [`folded`].
     pub groups: BTreeSet<String>,
+    /// See [`ExternalAccount::password_changed_at`]. OpenID providers do not report it.
+    pub password_changed_at: Option<Timestamp>,
 }
 
 /// The form in which groups and mail addresses are compared: NFC, in lower case.

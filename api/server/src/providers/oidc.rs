@@ -249,6 +249,7 @@ impl Issuer {
         let id: &[&str] =
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
         let account = Account {
+            password_changed_at: None,
             subject: format!("{issuer}#{}", text(&claims, id)),
             login: login_of(&claims),
             person: super::person(text(&claims, &["name"]), text(&claims, &["email"])),

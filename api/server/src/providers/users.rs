@@ -4,7 +4,8 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use scp_cluster::{Cluster, Consistency};
 use scp_model::{
-    Actor, Command, Name, Proposal, RequestId, Timestamp, UserId, provider::ChangeLogins, tenancy::User,
+    Actor, Command, Level, Name, Proposal, RequestId, Timestamp, UserId, provider::ChangeLogins,
+    tenancy::User,
 };
 use scp_state::State;
 use tokio::time::timeout;
@@ -59,7 +60,12 @@ fn has_same_roles(state: &State, provider: &Opened, account: &Account, user: &Us
 
 /// Returns the command that updates a user from the directory account, or `None` if nothing has changed.
 fn update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Option<ChangeLogins> {
-    let (link, person) = (provider.link(account), account.person.clone());
+    let mut link = provider.link(account);
+    let stored = state.user_of_account(&link).and_then(|user| user.external.as_ref()?.password_changed_at);
+    link.password_changed_at =
+        if state.level >= Level::FIFTH { stored.max(link.password_changed_at) } else { None };
+
+    let person = account.person.clone();
     let name = match state.tenancy.users.get(&id) {
         Some(user)
             if user.external.as_ref() == Some(&link)

@@ -98,9 +98,10 @@ pub async fn check_login<'a>(
     let password = login.password.clone();
     let first_factor = match user {
         Some(user) => check_password_of(server, state, user, address, password).await,
-        None => check_password(server, &login.user, address, None, password).await,
+        None => check_password(server, &login.user, address, None, password).await.map(|()| state.clone()),
     };
-    conclude(server, state, user, login, address, first_factor).await
+    let state = first_factor.as_ref().unwrap_or(state).clone();
+    conclude(server, &state, user, login, address, first_factor.map(drop)).await
 }
 
 /// Logs a person in through LDAP. Returns `None` if no directory knows the person.
@@ -117,14 +118,14 @@ async fn through_directory(
     providers::users::admit(server, state, &checked.provider, &account, address).await.map(Some)
 }
 
-/// Checks the password of a local user or of a directory's user.
+/// Checks the password of a local user or of a directory's user, and returns the state to which the check applies.
 pub(super) async fn check_password_of(
     server: &Server,
     state: &Arc<scp_state::State>,
     user: &User,
     address: IpAddr,
     password: String,
-) -> Result<(), Problem> {
+) -> Result<Arc<scp_state::State>, Problem> {
     let Some(account) = &user.external else {
         return check_password(
             server,
@@ -133,10 +134,11 @@ pub(super) async fn check_password_of(
             Some(user.password_hash.clone()),
             password,
         )
-        .await;
+        .await
+        .map(|()| state.clone());
     };
     let admitted = through_directory(server, state, Claimant::Linked(account), &password, address).await?;
-    admitted.map(drop).ok_or_else(login_failed)
+    admitted.map(|(state, _)| state).ok_or_else(login_failed)
 }
 
 /// Checks the second factor if the password was right, and records the attempt.

@@ -87,14 +87,19 @@ fn named_by_sites(state: &State, directory: &Name, own: &BTreeSet<String>) -> BT
     named
 }
 
-fn person_of(state: &State, provider: &Opened, account: Account, refresh_token: &str) -> Person {
+fn person_of(state: &State, provider: &Opened, account: Account, proof: &str) -> Person {
     Person {
-        subject: format!("{} {refresh_token} {}", provider.name, account.subject),
+        subject: format!("{} {proof} {}", provider.name, account.subject),
         groups: named_by_sites(state, &provider.name, &account.groups),
         user: account.login,
         full_name: account.person.full_name,
         email: account.person.email,
     }
+}
+
+/// Identifies the LDAP password with which a login was made.
+fn password_time_ms(account: &Account) -> u64 {
+    account.password_changed_at.map_or(0, |at| at.0)
 }
 
 async fn exchange<T>(
@@ -138,7 +143,9 @@ pub(super) async fn password(
     *member = StaffMember { directory: Some(provider.name.clone()), subject, login };
 
     let expires_at = server.shared.cluster.now().plus_ms(LIFETIME_MS);
-    Ok(Login { person: person_of(state, &provider, account?, ""), expires_at })
+    let account = account?;
+    let proof = password_time_ms(&account).to_string();
+    Ok(Login { person: person_of(state, &provider, account, &proof), expires_at })
 }
 
 pub(super) async fn start_oidc(
@@ -209,14 +216,19 @@ pub(super) async fn finish_oidc(
 }
 
 pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> Result<Person, Refusal> {
-    let token = person.refresh_token();
+    let token = person.proof();
     let subject = person.account();
     let provider = Opened::named(server, state, person.directory()).map_err(refusal)?;
     let Some(issuer) = provider.settings.issuer() else {
         let now = server.shared.cluster.now();
         let work = async { Connection::open(&provider).await?.recheck(subject, now).await };
         let account = rechecked(&provider, work).await?;
-        return Ok(person_of(state, &provider, account, ""));
+        let current_ms = password_time_ms(&account);
+        let of_login_ms = token.parse().unwrap_or(current_ms);
+        if current_ms > of_login_ms {
+            return Err(Refusal::Denied);
+        }
+        return Ok(person_of(state, &provider, account, &of_login_ms.to_string()));
     };
     if !subject.starts_with(issuer.trim_end_matches('/')) {
         return Err(Refusal::Denied);

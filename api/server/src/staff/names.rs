@@ -118,6 +118,7 @@ pub(super) async fn assign(
         login: person.user.clone(),
         groups: BTreeSet::new(),
         has_left: false,
+        password_changed_at: None,
     };
     let user = state.user_of_account(&account).map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let naming = StaffNaming {

@@ -3,13 +3,14 @@
 //! # Guarantees
 //! - A change of the mapping applies to all of the provider's users in the same commit.
 //! - A user who leaves, or loses the last role, loses all sessions and API tokens.
+//! - A user whose password has changed loses all sessions.
 //! - A provider never enables a user whom an administrator has disabled.
 //! - No two users have the same name for staff-only sites, and a user's never changes.
 
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Name, Rejection, Subject, UserId, message,
+    EventKind, Name, Rejection, Subject, Timestamp, UserId, message,
     provider::{ChangeLogins, ExternalAccount, Person, Provider, StaffNaming},
     tenancy::User,
 };
@@ -101,22 +102,36 @@ fn sync(
         account.groups.iter().chain(texts).map(String::len).sum(),
         RECORD_BYTES_MAX,
     )?;
-    let (person, external) = (person.clone(), Some(account.clone()));
+    let person = person.clone();
     match change.state.user_of_account(account).cloned() {
         Some(user) if user.id == id => {
             let enabled = user.enabled || user.external.as_ref().is_some_and(|it| it.has_left);
-            store(change, User { enabled, person, external, ..user });
+            let mut user = User { enabled, person, ..user };
+            link(&mut user, account, change.now());
+            store(change, user);
             Ok(())
         }
         None if !change.state.tenancy.users.contains_key(&id)
             && !change.state.tenancy.retired_ids.contains_key(&Subject::User(id)) =>
         {
             let (city_roles, grants) = change.state.mapped_roles(account);
+            let external = Some(account.clone());
             let user = User { city_roles, grants, person, external, ..change.new_user(id, name) };
             change.add_user(user)
         }
         Some(_) | None => Err(message::provider_changed(&account.provider).stale()),
     }
+}
+
+/// Replaces a user's account, and ends the logins that were made with an earlier password. The time of the change never goes
+/// back, because one server of a directory can lag behind another.
+fn link(user: &mut User, account: &ExternalAccount, now: Timestamp) {
+    let known = user.external.as_ref().and_then(|before| before.password_changed_at);
+    if known.is_some() && account.password_changed_at > known {
+        user.tokens_valid_from = now;
+    }
+    let password_changed_at = known.max(account.password_changed_at);
+    user.external = Some(ExternalAccount { password_changed_at, ..account.clone() });
 }
 
 fn name_staff(change: &mut Change<'_>, naming: &StaffNaming) -> Verdict {

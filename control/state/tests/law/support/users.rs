@@ -48,7 +48,7 @@ fn person(email: &str) -> Person {
 }
 
 /// Parses the login provider commands: `provider set roles=admin`, which gives those roles to the user group
-/// named `it`, `provider sync USER`, `provider staff USER name=NAME`, `provider leave USER`,
+/// named `it`, `provider sync USER password-changed=MS`, `provider staff USER name=NAME`, `provider leave USER`,
 /// `provider try USER`, with a limit of two in a minute, `provider accept USER` and `provider remove`.
 fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
     let town = name("town");
@@ -71,8 +71,15 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
         }
         "sync" => {
             let (login, groups) = (line.subject(1).to_owned(), ["it".to_owned()].into());
-            let account =
-                ExternalAccount { provider: town, subject: login.clone(), login, groups, has_left: false };
+            let password_changed_at = line.number("password-changed").map(scp_model::Timestamp);
+            let account = ExternalAccount {
+                provider: town,
+                subject: login.clone(),
+                login,
+                groups,
+                has_left: false,
+                password_changed_at,
+            };
             ChangeLogins::Sync {
                 user: user(),
                 name: name(line.subject(1)),
@@ -92,6 +99,7 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
                     login,
                     groups,
                     has_left: false,
+                    password_changed_at: None,
                 },
                 user: user(),
                 name: name(line.subject(1)),

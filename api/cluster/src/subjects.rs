@@ -79,8 +79,8 @@ pub trait Nodes: Send + Sync + 'static {
     /// Which nodes respond to this one now, itself included. In a large city only some are probed, the voters
     /// first.
     async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
-    /// Sends a test warning to the alert's address. The error says why it was not accepted.
-    async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
+    /// Sends a test warning to an address of the city or of a project. The error says why it was not accepted.
+    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), String>;
     /// Returns those of `nodes` whose server is reachable now, although `scpd` on it does not answer.
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
 }

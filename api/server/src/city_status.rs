@@ -36,9 +36,9 @@ pub(crate) struct Audience {
 }
 
 /// Returns the city's status from this node's local state, without consulting a quorum.
-pub async fn seen_here(cluster: &dyn Cluster) -> Result<v1::Status, ClusterError> {
+pub async fn seen_here(cluster: &dyn Cluster, recency: Recency) -> Result<v1::Status, ClusterError> {
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
-    let audience = Audience { projects: None, names: Names::Told, recency: Recency::Minute };
+    let audience = Audience { projects: None, names: Names::Told, recency };
     Ok(status(cluster, &state, Reading::Old { age_ms }, audience).await)
 }
 

@@ -105,7 +105,10 @@ impl Call {
                 let is_public = self.state.compute.images.get(&id).is_some_and(Scoped::is_public);
                 is_public || self.allowed(Action::ImageRead, within)
             }
-            Subject::Resource(key) if key.kind == Kind::Alert => self.allowed(Action::AlertManage, within),
+            Subject::Resource(key) if key.kind == Kind::Alert => self.allowed(
+                crate::admission::resource::actions(key.kind, self.state.project_of(subject)).0,
+                within,
+            ),
             Subject::Resource(key) if key.kind.about().is_of_city => true,
             Subject::Keypair(_) | Subject::Vm(_) | Subject::Resource(_) => {
                 self.allowed(Action::ResourceRead, within)

@@ -405,7 +405,7 @@ impl Nodes for TestCluster {
         self.contacts.lock().expect("no panic").clone()
     }
 
-    async fn test_alert(&self, _: &Alert) -> Result<(), String> {
+    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), String> {
         Err("this server sends no warnings".into())
     }
 

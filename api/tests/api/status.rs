@@ -194,7 +194,9 @@ async fn a_warning_becomes_due_in_a_city_where_nothing_is_written() {
 async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
     let city = FakeCity::new().await;
     city.cluster.now.fetch_sub(60 * 3_600_000, Ordering::Relaxed);
-    let status = scp_api::server::seen_here(&*city.cluster).await.expect("it answers");
+    let status = scp_api::server::seen_here(&*city.cluster, scp_cluster::probe::Recency::Minute)
+        .await
+        .expect("it answers");
     assert!(status.warnings[0].message.starts_with("the city's time is 2 d ahead"), "{status:?}");
 }
 

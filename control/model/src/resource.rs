@@ -133,7 +133,8 @@ kinds! {
 pub struct About {
     /// The kind's name in events and problems.
     pub word: &'static str,
-    /// If true, the city owns the resource and operators manage it; otherwise a project's members do.
+    /// If true, the city owns the resource and operators manage it; otherwise a project's members do. Projects can also
+    /// have alerts.
     pub is_of_city: bool,
     /// How many resources of this kind a project may have, unless its quota overrides that.
     pub quota: u64,

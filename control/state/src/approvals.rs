@@ -338,7 +338,9 @@ impl State {
                 let messages = vec![message::allow_single_factor()];
                 return self.coded_need(None, Guarded::LoosenPolicy, subject, messages);
             }
-            Command::DeleteResource(delete) if delete.key.kind == Kind::Alert => {
+            Command::DeleteResource(delete)
+                if delete.key.kind == Kind::Alert && self.project_of(subject).is_none() =>
+            {
                 (Guarded::LoosenPolicy, subject, format!("delete {}", self.title(subject)))
             }
             Command::ChangeVault(change) => {

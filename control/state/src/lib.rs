@@ -26,7 +26,6 @@
 //! All tables are persistent maps: a clone is a pointer copy, so readers, the scheduler and snapshots
 //! never block `apply`.
 
-pub mod alert_queue;
 mod app_data;
 mod app_logins;
 pub mod apply;

@@ -116,6 +116,9 @@ pub const SOFTWARE_BYTES_MAX: usize = 64;
 /// Maximum length of an address to which warnings are sent; links of chat services have some 200 bytes.
 pub const ALERT_ADDRESS_BYTES_MAX: usize = 1024;
 
+/// Maximum number of a project's alert addresses. A larger team has a mailing list.
+pub const PROJECT_ALERTS_MAX: u64 = 10;
+
 /// Bytes of a path on a server.
 pub const PATH_BYTES_MAX: usize = 1024;
 

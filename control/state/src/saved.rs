@@ -156,6 +156,7 @@ impl State {
                     (app.template, code) = (live.template.clone(), live.code);
                 }
             }
+            Spec::Alert(alert) => alert.told.clear(),
             // Do not save a database's keys and backup history, because a restored database gets its own.
             Spec::Database(it) => {
                 (it.secret, it.encryption, it.from) = (Digest::default(), Encryption::Off, None);

@@ -1,16 +1,9 @@
-//! Turns the city's status into the notices that the [`AlertQueue`] finds due, and decides which node sends them.
+//! Turns the city's status into a recipient's notices, and decides which node sends them.
 
-use std::collections::BTreeMap;
+use scp_client::v1::{self, Health, Notice};
+use scp_model::ProjectId;
 
-use scp_client::v1::{self, Health, Notice, NoticeEvent};
-use scp_model::{Timestamp, alert::Told};
-use scp_state::alert_queue::AlertQueue;
-
-/// Maximum notices sent to one address at a time. More would look like spam.
-pub const NOTICES_MAX: usize = 20;
-
-#[derive(Debug)]
-pub struct Desk(AlertQueue);
+use super::queue::{Batch, Situation};
 
 /// Whether this node is the one that sends alerts.
 ///
@@ -24,61 +17,33 @@ pub fn is_speaker(status: &v1::Status) -> bool {
     answering.min().is_none_or(|first| *first == status.answered_by)
 }
 
-fn warning_ids(status: &v1::Status) -> Vec<&str> {
-    status.warnings.iter().map(|warning| warning.id.as_str()).collect()
-}
-
-impl Desk {
-    pub fn new(settle_ms: u64) -> Self {
-        Self(AlertQueue::new(settle_ms))
-    }
-
-    pub fn forget(&mut self) {
-        self.0.clear();
-    }
-
-    /// Records the current status. `told` has the warnings that some recipient was notified of.
-    pub fn look<'a>(&mut self, status: &v1::Status, told: impl Iterator<Item = &'a String>, now: Timestamp) {
-        self.0.observe(&warning_ids(status), told, now);
-    }
-
-    /// Returns the notices still to be sent to a recipient, the most important first. `told` has the warnings
-    /// that it has already received.
-    pub fn due(&self, status: &v1::Status, told: &BTreeMap<String, Told>, now: Timestamp) -> Vec<Notice> {
-        let new = self.0.begun(&warning_ids(status), told, now);
-        let new = status.warnings.iter().filter_map(|it| Some(begun(status, it, *new.get(it.id.as_str())?)));
-        // Report no warning as ended while the city lacks a quorum, because the status cannot confirm that.
-        let is_over = |id: &str| status.health != Health::Unavailable && self.0.has_ended(id, now);
-        let over = told.iter().filter(|(id, _)| is_over(id)).map(|(id, told)| ended(status, id, told));
-        new.chain(over).take(NOTICES_MAX).collect()
+/// What an address of the city, or of one project, learns about.
+pub fn situation(status: &v1::Status, project: Option<ProjectId>) -> Situation<'_> {
+    let project = project.map(|id| id.to_string());
+    let warnings = status.warnings.iter().filter(|warning| project.is_none() || warning.project == project);
+    let problems = status.services.iter().flat_map(|services| &services.problems);
+    Situation {
+        warnings: warnings.collect(),
+        unproven: problems.map(|problem| problem.id.as_str()).collect(),
+        has_quorum: status.health != Health::Unavailable,
     }
 }
 
-fn begun(status: &v1::Status, warning: &v1::Warning, seen: Timestamp) -> Notice {
+pub fn notice(status: &v1::Status, batch: &Batch, link: &str) -> Notice {
+    let lead = &batch.warnings[0];
+    let lines: Vec<&str> = batch.warnings.iter().map(|warning| warning.text.as_str()).collect();
     Notice {
         city: status.city.clone(),
-        id: warning.id.clone(),
-        event: NoticeEvent::Begun,
-        severity: warning.severity,
-        text: warning.message.clone(),
-        since: warning.since.unwrap_or(seen.into()),
-        remedy: warning.remedy.clone(),
-        command: warning.remedy.as_deref().and_then(command_in),
+        id: lead.id.clone(),
+        event: batch.event,
+        severity: batch.severity,
+        text: lines.join("\n"),
+        since: batch.since.into(),
+        remedy: lead.remedy.clone(),
+        command: lead.remedy.as_deref().and_then(command_in),
         sent_by: name_of_sender(status),
-    }
-}
-
-fn ended(status: &v1::Status, id: &str, told: &Told) -> Notice {
-    Notice {
-        city: status.city.clone(),
-        id: id.to_owned(),
-        event: NoticeEvent::Ended,
-        severity: v1::Severity::Warning,
-        text: told.text.clone(),
-        since: told.since.into(),
-        remedy: None,
-        command: None,
-        sent_by: name_of_sender(status),
+        link: link.to_owned(),
+        warnings: batch.warnings.clone(),
     }
 }
 
@@ -98,17 +63,19 @@ fn command_in(remedy: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use scp_model::Timestamp;
     use serde_json::json;
 
     use super::*;
+    use crate::alerts::queue::{Queue, Records};
 
-    const SECOND: u64 = 1_000;
-
-    fn status(health: Health, warnings: &[&str]) -> v1::Status {
-        let warning = |id: &&str| v1::Warning {
-            id: (*id).to_owned(),
+    fn status(health: Health) -> v1::Status {
+        let warning = |id: &str, project: Option<u128>| v1::Warning {
+            id: id.to_owned(),
             message: format!("{id} is so"),
             remedy: Some(format!("See it: scpctl node show {id}")),
+            severity: v1::Severity::Critical,
+            project: project.map(|number| ProjectId::from_u128(number).to_string()),
             ..v1::Warning::default()
         };
         let none = json!({ "vcpus": 0, "memory_mib": 0, "disk_mib": 0 });
@@ -123,101 +90,39 @@ mod tests {
             "sentence": "", "health": health, "city": "agueda", "country": "PT", "answered_by": "b", "software": "",
             "leader": "b", "term": 1, "applied_index": 1, "voters": 3, "survives": 1, "nodes_total": 3, "nodes_up": 3,
             "nodes": [node("a", false), node("b", true), node("c", true)],
-            "warnings": warnings.iter().map(warning).collect::<Vec<_>>(),
+            "warnings": [warning("x", None), warning("ours", Some(1)), warning("theirs", Some(2))],
             "vms": vms, "offered": none, "allocated": none, "time": "2026-12-21T00:00:00Z",
         });
         serde_json::from_value(status).expect("a status")
     }
 
-    /// A recipient of alerts, with the deliveries that the state records for it.
-    struct Reader {
-        desk: Desk,
-        told: BTreeMap<String, Told>,
-    }
-
-    impl Reader {
-        fn new() -> Self {
-            Self { desk: Desk::new(30 * SECOND), told: BTreeMap::new() }
-        }
-
-        fn hears(&mut self, status: &v1::Status, at_s: u64) -> Vec<(NoticeEvent, String)> {
-            let now = Timestamp(at_s * SECOND);
-            self.desk.look(status, self.told.keys(), now);
-            let due = self.desk.due(status, &self.told, now);
-            for notice in &due {
-                match notice.event {
-                    NoticeEvent::Begun => {
-                        let told = Told { text: notice.text.clone(), since: notice.since.0 };
-                        self.told.insert(notice.id.clone(), told);
-                    }
-                    NoticeEvent::Ended | NoticeEvent::Test => drop(self.told.remove(&notice.id)),
-                }
-            }
-            due.into_iter().map(|notice| (notice.event, notice.id)).collect()
-        }
+    fn first_notice(project: Option<ProjectId>) -> Notice {
+        let status = status(Health::Degraded);
+        let situation = situation(&status, project);
+        let mut queue = Queue::new(0);
+        queue.observe(&situation, &Records::new(), Timestamp(7));
+        notice(&status, &queue.due(&situation, &Records::new())[0], "link")
     }
 
     #[test]
-    fn a_warning_and_its_end_are_told_once_each_whoever_leads() {
-        let (bad, good) = (status(Health::Warned, &["full:n2"]), status(Health::Healthy, &[]));
-        let mut reader = Reader::new();
-        assert_eq!(reader.hears(&bad, 0), []);
-        assert_eq!(reader.hears(&bad, 29), []);
-        assert_eq!(reader.hears(&bad, 30), [(NoticeEvent::Begun, "full:n2".into())]);
-        assert_eq!(reader.hears(&bad, 500), []);
-        // Simulate a new leader, which knows only what the state records.
-        reader.desk = Desk::new(30 * SECOND);
-        assert_eq!(reader.hears(&bad, 600), []);
-        assert_eq!(reader.hears(&bad, 700), []);
-        assert_eq!(reader.hears(&good, 701), []);
-        assert_eq!(reader.hears(&good, 731), [(NoticeEvent::Ended, "full:n2".into())]);
-        assert_eq!(reader.hears(&good, 900), []);
-    }
-
-    #[test]
-    fn what_gets_worse_is_not_told_to_be_over() {
-        let mut reader = Reader::new();
-        for (at_s, id) in [(0, "disk_fills_up:n2"), (100, "disk_full:n2"), (200, "node_down:n2")] {
-            let now = status(Health::Degraded, &[id]);
-            assert_eq!(reader.hears(&now, at_s), []);
-            assert_eq!(reader.hears(&now, at_s + 30), [(NoticeEvent::Begun, id.into())]);
-        }
-        let good = status(Health::Healthy, &[]);
-        assert_eq!(reader.hears(&good, 300), []);
-        assert_eq!(reader.hears(&good, 330).len(), 3);
-    }
-
-    #[test]
-    fn what_comes_and_goes_is_not_told() {
-        let (bad, good) = (status(Health::Degraded, &["down:n2"]), status(Health::Healthy, &[]));
-        let mut reader = Reader::new();
-        for at_s in 0..200 {
-            let now = if at_s / 20 % 2 == 0 { &bad } else { &good };
-            assert_eq!(reader.hears(now, at_s), [], "at {at_s} s");
-        }
-    }
-
-    #[test]
-    fn without_a_majority_one_tells_of_those_who_answer_each_other_and_no_end() {
-        let alone = status(Health::Unavailable, &["no_quorum"]);
+    fn without_a_quorum_one_of_the_nodes_that_reach_each_other_sends() {
+        let alone = status(Health::Unavailable);
         assert!(is_speaker(&alone), "a does not answer");
-        assert!(!is_speaker(&v1::Status { answered_by: "c".into(), ..alone.clone() }));
-        assert!(!is_speaker(&v1::Status { answered_by: "c".into(), ..status(Health::Healthy, &[]) }));
-        let mut reader = Reader::new();
-        reader.told.insert("full:n2".into(), Told { text: String::new(), since: Timestamp(0) });
-        assert_eq!(reader.hears(&alone, 0), []);
-        assert_eq!(reader.hears(&alone, 60), [(NoticeEvent::Begun, "no_quorum".into())]);
-        let again = status(Health::Healthy, &["full:n2"]);
-        assert_eq!(reader.hears(&again, 70), []);
-        assert_eq!(reader.hears(&again, 100), [(NoticeEvent::Ended, "no_quorum".into())]);
+        assert!(!is_speaker(&v1::Status { answered_by: "c".into(), ..alone }));
+        assert!(!is_speaker(&v1::Status { answered_by: "c".into(), ..status(Health::Healthy) }));
     }
 
     #[test]
-    fn a_notice_has_the_command_that_helps() {
-        let bad = status(Health::Warned, &["x"]);
-        let notice = begun(&bad, &bad.warnings[0], Timestamp(7));
+    fn a_notice_names_all_its_warnings_and_has_the_command_that_helps() {
+        let notice = first_notice(None);
+        assert_eq!(notice.text, "x is so\nours is so\ntheirs is so");
         assert_eq!(notice.command.as_deref(), Some("scpctl node show x"));
         assert_eq!((notice.sent_by.as_str(), notice.since), ("nb", Timestamp(7).into()));
         assert_eq!(command_in("Wait a minute: voters are chosen automatically."), None);
+    }
+
+    #[test]
+    fn a_project_learns_only_of_its_own_warnings() {
+        assert_eq!(first_notice(Some(ProjectId::from_u128(1))).text, "ours is so");
     }
 }

@@ -1,13 +1,14 @@
 //! Alerts: sends the warnings of `status` by webhook and mail.
 //!
 //! ```text
-//!   this node's status ─▶ desk: due notices ─▶ post: webhook, mail ─▶ recorded locally ─▶ ChangeResource: recorded in the state
+//!   this node's status ─▶ queue: due notices ─▶ post: webhook, mail ─▶ recorded locally ─▶ ChangeResource: recorded in the state
 //! ```
 //! Every node runs this service, but only one sends (see [`desk::is_speaker`]).
 //!
 //! # Guarantees
 //! - A warning is resent until it is accepted. A delivery is recorded locally immediately, and in the city's state as soon as
 //!   there is a quorum, so the next sender continues where this node stopped.
+//! - A project's address gets only the warnings that are marked as that project's.
 //! - A destination that hangs blocks neither this node nor other destinations.
 //!
 //! # Caveats
@@ -15,7 +16,10 @@
 //! partition, each side reports that it is isolated.
 
 mod desk;
+mod hook;
+pub mod link;
 pub mod post;
+mod queue;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,29 +29,33 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use scp_client::v1::{Notice, NoticeEvent, Status};
-use scp_cluster::{Cluster, ClusterError};
+use scp_client::v1::{Notice, Status};
+use scp_cluster::{Cluster, ClusterError, probe::Recency};
 use scp_codec as codec;
 use scp_model::{
-    Actor, Command, ResourceId,
+    Actor, Command, Level, NodeId, ResourceId,
     alert::{Alert, Told},
     backoff::Backoff,
     command::ChangeResource,
     resource::{Resource, Spec},
 };
 use scp_raft::Role;
-use scp_state::{State, limits::MESSAGE_BYTES_MAX};
+use scp_state::State;
 use tokio::{
     task::JoinSet,
     time::{Instant, Interval},
 };
 
-use self::{desk::Desk, post::Post};
+use self::{
+    post::{Post, Recipient},
+    queue::{Batch, Changes, Queue, Records, apply},
+};
 use crate::{
     contacts::Contacts,
     init_city::write_file,
     proposer::Proposer,
     services::{self, Service},
+    shutdown::Shutdown,
 };
 
 /// Interval between checks of the city's status. It is shorter than the time for which a warning must persist
@@ -55,6 +63,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(5);
 /// If this node's state was confirmed as up to date within this time, the city has a quorum and therefore a leader.
 const CURRENT_MS_MAX: u64 = 5_000;
+/// Maximum notices sent to one address at a time. More would look like spam.
+const NOTICES_MAX: usize = 20;
 /// Backoff for retrying an address that has rejected an alert.
 const RETRY: Backoff = Backoff::from_millis(15_000, 900_000);
 /// File of the notices that were sent but could not be recorded in the state.
@@ -62,26 +72,24 @@ const FILE: &str = "alerts";
 const FILE_VERSION: u16 = 1;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// The last notice sent to one address, by warning id. `None` is the notice that the warning has ended.
-type Sent = BTreeMap<String, Option<Told>>;
-
 /// What this node needs to send alerts.
 pub struct Alerts {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
     /// Returns the city's status as this node sees it. Needs no quorum.
-    pub status: fn(&dyn Cluster) -> BoxFuture<'_, Result<Status, ClusterError>>,
+    pub status: fn(&dyn Cluster, Recency) -> BoxFuture<'_, Result<Status, ClusterError>>,
     pub contacts: Arc<Contacts>,
     pub post: Post,
+    pub power: Shutdown,
     pub data_dir: PathBuf,
-    /// How long a problem must persist before an alert is sent, in seconds.
+    /// How long a critical warning must persist before it is sent, in seconds.
     pub after_s: u64,
 }
 
 /// The result of sending to one address.
 struct Tried {
     alert: ResourceId,
-    sent: Sent,
+    sent: Changes,
     failure: Option<String>,
 }
 
@@ -93,9 +101,9 @@ struct Refuses {
 }
 
 struct Memory {
-    desk: Desk,
+    queues: BTreeMap<ResourceId, Queue>,
     /// Deliveries that are done but not yet recorded in the state.
-    sent: BTreeMap<ResourceId, Sent>,
+    sent: BTreeMap<ResourceId, Changes>,
     /// Alert addresses with a delivery in progress.
     busy: BTreeSet<ResourceId>,
     refuses: BTreeMap<ResourceId, Refuses>,
@@ -134,7 +142,7 @@ impl Service for AlertDelivery {
 impl Alerts {
     pub fn into_service(self) -> AlertDelivery {
         let memory = Memory {
-            desk: Desk::new(self.after_s.saturating_mul(1000)),
+            queues: BTreeMap::new(),
             sent: self.noted_here(),
             busy: BTreeSet::new(),
             refuses: BTreeMap::new(),
@@ -144,43 +152,92 @@ impl Alerts {
 
     async fn round(&self, memory: &mut Memory, tries: &mut JoinSet<Tried>) {
         let state = self.proposer.published.state();
-        let alerts: Vec<(&Resource, &Alert)> = state.each::<Alert>().collect();
+        let alerts: Vec<(&Resource, &Alert)> =
+            state.each::<Alert>().filter(|(resource, _)| !state.is_alert_paused(resource)).collect();
         memory.keep_only(&alerts);
+        self.tell_refusals(memory);
         if alerts.is_empty() || state.backups.lineage.is_rehearsal {
             return;
         }
+
         let is_current = self.contacts.own().current_ms_ago.is_some_and(|ms| ms <= CURRENT_MS_MAX);
         if is_current {
             self.note_in_state(&state, memory).await;
         }
         let leads = self.proposer.raft.status().borrow().role == Role::Leader;
-        if is_current && !leads {
-            // The leader sends the alerts, so this follower can skip collecting the status of all nodes.
+        // The leader sends the alerts, so a follower can skip collecting the status of all nodes. And while the city shuts
+        // down, its services stop on purpose.
+        if is_current && !leads || self.power.is_of_city() {
             memory.rest();
-            self.tell_refusals(memory);
             return;
         }
-        let Ok(status) = (self.status)(&*self.cluster).await else { return };
-        let told: Vec<_> =
-            alerts.iter().map(|(it, alert)| (it.id, alert, memory.told(it.id, alert))).collect();
-        let now = self.cluster.now();
-        memory.desk.look(&status, told.iter().flat_map(|(_, _, told)| told.keys()), now);
-        if !desk::is_speaker(&status) {
-            return;
-        }
-        for (id, alert, told) in told {
-            let notices = memory.desk.due(&status, &told, now);
-            if notices.is_empty() || memory.is_paused(id) {
+
+        // Once something has failed, probe everything afresh, so that its notice names all that has failed with it.
+        let is_gathering = memory.queues.values().any(Queue::is_gathering);
+        let recency = if is_gathering { Recency::Seconds } else { Recency::Minute };
+        let Ok(status) = (self.status)(&*self.cluster, recency).await else { return };
+
+        let mut console = None;
+        for (resource, alert) in alerts {
+            let batches = self.due(memory, &state, &status, resource, alert);
+            if batches.is_empty() {
                 continue;
             }
-            memory.busy.insert(id);
-            tries.spawn(send_all(
-                self.post.unsealed(&self.proposer.published.state(), &self.proposer.keyring()),
-                id,
-                Alert::clone(alert),
-                notices,
-            ));
+            let link = match &console {
+                Some(link) => String::clone(link),
+                None => console.insert(self.link(&state, &status).await).clone(),
+            };
+            let notices =
+                batches.into_iter().map(|batch| (desk::notice(&status, &batch, &link), batch.changes));
+            let to = Recipient::new(alert, resource.project, state.clone(), &self.proposer.keyring());
+            memory.busy.insert(resource.id);
+            tries.spawn(send_all(self.post.clone(), resource.id, to, notices.collect()));
         }
+    }
+
+    /// Shows the status to an address's queue, and returns what this node is to send there now.
+    fn due(
+        &self,
+        memory: &mut Memory,
+        state: &State,
+        status: &Status,
+        resource: &Resource,
+        alert: &Alert,
+    ) -> Vec<Batch> {
+        let may_send = desk::is_speaker(status) && !memory.is_paused(resource.id);
+        let mut told = memory.told(resource.id, alert);
+        let situation = desk::situation(status, resource.project);
+        let queue =
+            memory.queues.entry(resource.id).or_insert_with(|| Queue::new(self.after_s.saturating_mul(1000)));
+        queue.observe(&situation, &told, self.cluster.now());
+        if !may_send {
+            return Vec::new();
+        }
+
+        let has_stages = state.level >= Level::FIFTH;
+        let eased = if has_stages { queue.eased(&told) } else { Changes::new() };
+        apply(&mut told, &eased);
+        let mut batches = queue.due(&situation, &told);
+        batches.truncate(NOTICES_MAX);
+        if !eased.is_empty() {
+            memory.sent.entry(resource.id).or_default().extend(eased);
+        }
+
+        // Until the upgrade is finished, the state cannot store which warnings belong together, so each has its own end.
+        if !has_stages {
+            for record in batches.iter_mut().flat_map(|batch| batch.changes.values_mut()).flatten() {
+                *record = Told::new(record.text.clone(), record.since);
+            }
+        }
+        batches
+    }
+
+    async fn link(&self, state: &State, status: &Status) -> String {
+        let answers = |id: &NodeId| {
+            status.nodes.iter().any(|node| node.id == id.to_string() && node.answers != Some(false))
+        };
+        let answering = state.nodes_up().map(|node| node.id).filter(answers).collect();
+        link::console(state, self.proposer.me(), &answering).await
     }
 
     /// Records the sent notices in the replicated state. A concurrent change of the alert takes precedence,
@@ -206,7 +263,7 @@ impl Alerts {
 
     /// Records sent notices in a local file, so that none is repeated if this node restarts before a quorum
     /// can record them in the state.
-    fn note_here(&self, sent: &BTreeMap<ResourceId, Sent>) {
+    fn note_here(&self, sent: &BTreeMap<ResourceId, Changes>) {
         let path = self.data_dir.join(FILE);
         let noted = match sent.is_empty() {
             true => std::fs::remove_file(&path).or_else(|error| match error.kind() {
@@ -222,7 +279,7 @@ impl Alerts {
         }
     }
 
-    fn noted_here(&self) -> BTreeMap<ResourceId, Sent> {
+    fn noted_here(&self) -> BTreeMap<ResourceId, Changes> {
         let bytes = std::fs::read(self.data_dir.join(FILE)).unwrap_or_default();
         codec::decode(FILE_VERSION, &bytes, FILE_BYTES_MAX).unwrap_or_default()
     }
@@ -233,45 +290,32 @@ impl Alerts {
     }
 }
 
-async fn send_all(post: Post, alert: ResourceId, to: Alert, notices: Vec<Notice>) -> Tried {
-    let mut tried = Tried { alert, sent: Sent::new(), failure: None };
-    for notice in notices {
+async fn send_all(post: Post, alert: ResourceId, to: Recipient, notices: Vec<(Notice, Changes)>) -> Tried {
+    let mut tried = Tried { alert, sent: Changes::new(), failure: None };
+    for (notice, changes) in notices {
         if let Err(why) = post.send(&to, &notice).await {
             // Do not log the alert's address, which may be a secret.
             tracing::warn!(%alert, %why, "a warning was not taken");
             tried.failure = Some(why);
             return tried;
         }
-        let told = match notice.event {
-            NoticeEvent::Begun => Some(Told { text: cut(&notice.text), since: notice.since.0 }),
-            NoticeEvent::Ended | NoticeEvent::Test => None,
-        };
-        tried.sent.insert(notice.id, told);
+        tried.sent.extend(changes);
     }
     tried
-}
-
-/// Truncates `text` to the length that the state stores.
-fn cut(text: &str) -> String {
-    let end = (0..=MESSAGE_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-    text[..end.unwrap_or(0)].to_owned()
 }
 
 impl Memory {
     /// Called when another node takes over sending alerts.
     fn rest(&mut self) {
-        self.desk.forget();
+        self.queues.clear();
         self.refuses.clear();
     }
 
     /// The notices sent to an address, including those that the state does not know yet.
-    fn told(&self, id: ResourceId, alert: &Alert) -> BTreeMap<String, Told> {
+    fn told(&self, id: ResourceId, alert: &Alert) -> Records {
         let mut told = alert.told.clone();
-        for (warning, sent) in self.sent.get(&id).into_iter().flatten() {
-            match sent {
-                Some(text) => drop(told.insert(warning.clone(), text.clone())),
-                None => drop(told.remove(warning)),
-            }
+        if let Some(sent) = self.sent.get(&id) {
+            apply(&mut told, sent);
         }
         told
     }
@@ -279,6 +323,9 @@ impl Memory {
     fn take_in(&mut self, tried: Tried) {
         let Tried { alert, sent, failure } = tried;
         self.busy.remove(&alert);
+        if let Some(queue) = self.queues.get_mut(&alert) {
+            queue.note_sent(&sent);
+        }
         if !sent.is_empty() {
             self.sent.entry(alert).or_default().extend(sent);
         }
@@ -296,6 +343,7 @@ impl Memory {
     fn keep_only(&mut self, alerts: &[(&Resource, &Alert)]) {
         let is_there = |id: &ResourceId| alerts.iter().any(|(alert, _)| alert.id == *id);
         self.sent.retain(|id, _| is_there(id));
+        self.queues.retain(|id, _| is_there(id));
         self.refuses.retain(|id, _| is_there(id));
     }
 }

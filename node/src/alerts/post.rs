@@ -1,6 +1,6 @@
 //! Sends notices as JSON to webhooks, or by mail. Every attempt ends within [`SEND_TIMEOUT`].
 
-use std::{io, path::PathBuf, process::Stdio, time::Duration};
+use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 
 use lettre::{
     Message,
@@ -8,25 +8,24 @@ use lettre::{
 };
 use scp_client::{
     input::alert::{self, Destination},
-    v1::{Notice, NoticeEvent, Severity},
+    v1::{Notice, NoticeEvent, NoticeWarning, Severity},
 };
 use scp_host::{
     keys::Keyring,
-    outbound::{http_client, with_causes},
+    outbound::with_causes,
     program::{Limit, wait},
 };
-use scp_model::{Timestamp, alert::Alert, app::settings::MailRelay};
+use scp_model::{ProjectId, Timestamp, alert::Alert, app::settings::MailRelay};
 use scp_state::State;
 use sha2::{Digest, Sha256};
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
+use super::hook;
 use crate::outbound::smtp::{Session, city_relay};
 
 /// Send timeout. Mail servers that check for spam delay for some seconds. It is shorter than the API's
 /// request limit, so that `scpctl alert test` can report it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(25);
-/// Timeout of a webhook call. The receiver is expected to respond immediately.
-const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of bytes quoted from the error output of `sendmail`.
 const COMPLAINT_BYTES_MAX: usize = 1 << 10;
 
@@ -35,33 +34,54 @@ const COMPLAINT_BYTES_MAX: usize = 1 << 10;
 pub struct Post {
     /// Path of the server's `sendmail` program.
     pub sendmail: PathBuf,
-    /// The city's mail relay, used for alerts without their own relay. Its sender address applies to all
-    /// alerts.
-    city: Option<MailRelay>,
+}
+
+/// An alert's address, with what is needed to reach it.
+pub struct Recipient {
+    alert: Alert,
+    /// The project that owns the alert.
+    project: Option<ProjectId>,
+    /// The city's mail relay, used for alerts without their own relay. Its sender address applies to all alerts.
+    city_relay: Option<MailRelay>,
+    state: Arc<State>,
+}
+
+impl Recipient {
+    /// The relay's secret is decrypted, unless this node lacks the city's secret.
+    pub fn new(alert: &Alert, project: Option<ProjectId>, state: Arc<State>, keyring: &Keyring) -> Self {
+        Self { alert: alert.clone(), project, city_relay: city_relay(&state, keyring), state }
+    }
 }
 
 impl Post {
     pub fn new(sendmail: PathBuf) -> Self {
-        Self { sendmail, city: None }
-    }
-
-    /// Returns a copy that uses the city's current mail relay. The relay's secret is decrypted, unless this
-    /// node lacks the city's secret.
-    pub fn unsealed(&self, state: &State, keyring: &Keyring) -> Self {
-        Self { city: city_relay(state, keyring), ..self.clone() }
+        Self { sendmail }
     }
 
     /// Sends a notice and waits until it is accepted, or returns why it was not.
-    pub async fn send(&self, to: &Alert, notice: &Notice) -> Result<(), String> {
-        let mail = |to: &str, notice| mail(self.city.as_ref().map(|city| city.sender.as_str()), to, notice);
-        let own = to.relay.clone().map(|url| MailRelay::new(url, String::new()));
-        match (alert::read(&to.address)?, own.or_else(|| self.city.clone())) {
-            (Destination::Hook(url), _) => hook(url.as_str(), notice).await,
-            (Destination::Mail(address), Some(relay)) => {
-                let sent = by_relay(relay, &address, mail(&address, notice)?);
-                timeout(SEND_TIMEOUT, sent).await.map_err(|_| timed_out())?
+    pub async fn send(&self, to: &Recipient, notice: &Notice) -> Result<(), String> {
+        match (alert::read(&to.alert.address)?, to.project) {
+            (Destination::Hook(url), None) => hook::call(url, notice).await,
+            (Destination::Hook(url), Some(project)) => hook::call_as(&to.state, project, url, notice).await,
+            (Destination::Mail(address), None) => self.by_mail(to, &address, notice).await,
+            // The cause can name the city's relay and its account, which a project's members may not see.
+            (Destination::Mail(address), Some(project)) => self.by_mail(to, &address, notice).await.map_err(|why| {
+                tracing::warn!(%project, why, "the mail of a project's alert was not taken");
+                "the city could not send the mail; check the address, or ask an administrator, who finds the cause in the \
+                 server's log"
+                    .to_owned()
+            }),
+        }
+    }
+
+    async fn by_mail(&self, to: &Recipient, address: &str, notice: &Notice) -> Result<(), String> {
+        let message = mail(to.city_relay.as_ref().map(|city| city.sender.as_str()), address, notice)?;
+        let own = to.alert.relay.clone().map(|url| MailRelay::new(url, String::new()));
+        match own.or_else(|| to.city_relay.clone()) {
+            Some(relay) => {
+                timeout(SEND_TIMEOUT, by_relay(relay, address, message)).await.map_err(|_| timed_out())?
             }
-            (Destination::Mail(address), None) => self.by_sendmail(&address, mail(&address, notice)?).await,
+            None => self.by_sendmail(address, message).await,
         }
     }
 
@@ -98,32 +118,21 @@ fn timed_out() -> String {
 }
 
 /// A test notice, which only shows that delivery works.
-pub fn on_trial(city: String, sent_by: String, now: Timestamp) -> Notice {
+pub fn on_trial(city: String, sent_by: String, link: String, now: Timestamp) -> Notice {
+    let warning =
+        NoticeWarning { id: "test".into(), text: "Warnings of this city arrive here.".into(), remedy: None };
     Notice {
         city,
-        id: "test".into(),
+        id: warning.id.clone(),
         event: NoticeEvent::Test,
         severity: Severity::Warning,
-        text: "Warnings of this city arrive here.".into(),
+        text: warning.text.clone(),
         since: now.into(),
         remedy: None,
         command: None,
         sent_by,
-    }
-}
-
-async fn hook(url: &str, notice: &Notice) -> Result<(), String> {
-    let client = http_client(None).map_err(|error| error.to_string())?;
-    let client = client.timeout(HOOK_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-    let client = client.map_err(|error| with_causes(&error))?;
-    let answer = client.post(url).json(notice).send().await;
-    let status = answer.map_err(|error| with_causes(&error.without_url()))?.status();
-    match status {
-        status if status.is_success() => Ok(()),
-        status if status.is_redirection() => {
-            Err(format!("it answers {status}: give the address that it leads to"))
-        }
-        status => Err(format!("it answers {status}")),
+        link,
+        warnings: vec![warning],
     }
 }
 
@@ -142,7 +151,8 @@ async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<(), St
 fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String> {
     let domain = to.rsplit_once('@').map_or("localhost", |(_, domain)| domain);
     let address = |text: String| text.parse().map_err(|error| format!("{text}: {error}"));
-    let identity = format!("{} {} {:?} {}", notice.city, notice.id, notice.event, notice.since);
+    let identity =
+        format!("{} {:?} {:?} {} {}", notice.city, notice.event, notice.severity, notice.since, notice.text);
     // The ID is the same on every server, so a mail client shows a warning once even if two servers sent it.
     let identity = data_encoding::HEXLOWER.encode(&Sha256::digest(identity)[..16]);
     let message = Message::builder()
@@ -168,19 +178,31 @@ fn subject(notice: &Notice) -> String {
         (NoticeEvent::Ended, _) => "Over: ",
         (NoticeEvent::Test, _) => "Test: ",
     };
-    let text = format!("[{}] {beginning}{}", notice.city, notice.text);
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(CHARACTERS_MAX).collect()
+    let first = notice.warnings.first().map_or("", |warning| warning.text.as_str());
+    let text = format!("[{}] {beginning}{first}", notice.city);
+    let line: String =
+        text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(CHARACTERS_MAX).collect();
+    match notice.warnings.len() {
+        0 | 1 => line,
+        count => format!("{line} (and {} more)", count - 1),
+    }
 }
 
 fn body(notice: &Notice) -> String {
-    let Notice { city, text, since, sent_by, .. } = notice;
+    let Notice { city, since, sent_by, link, .. } = notice;
+    let paragraphs = notice.warnings.iter().map(|warning| match &warning.remedy {
+        Some(remedy) => format!("{}\nWhat to do: {remedy}", warning.text),
+        None => warning.text.clone(),
+    });
+    let text = paragraphs.collect::<Vec<_>>().join("\n\n");
     let what = match notice.event {
-        NoticeEvent::Begun => format!("{text}\n\nSince: {since}\n"),
-        NoticeEvent::Ended => format!("Resolved:\n\n{text}\n\nIt began: {since}\n"),
-        NoticeEvent::Test => format!("{text}\n"),
+        NoticeEvent::Begun => format!("{text}\n\nSince: {since}"),
+        NoticeEvent::Ended => format!("Resolved:\n\n{text}\n\nIt began: {since}"),
+        NoticeEvent::Test => text,
     };
-    let remedy = notice.remedy.as_ref().map(|remedy| format!("What to do: {remedy}\n")).unwrap_or_default();
-    format!("{what}{remedy}\nSent by {sent_by} for the city {city}. How the city is now: scpctl status\n")
+    format!(
+        "{what}\n\nThe present state: {link}\nOr run: scpctl status\n\nSent by {sent_by} for the city {city}.\n"
+    )
 }
 
 #[cfg(test)]
@@ -194,14 +216,17 @@ mod tests {
         std::fs::write(&post.sendmail, "#!/bin/sh\nexec sleep 600\n").unwrap();
         std::fs::set_permissions(&post.sendmail, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .unwrap();
-        let notice = on_trial("agueda".into(), "n1".into(), Timestamp(0));
+        let notice = on_trial("agueda".into(), "n1".into(), String::new(), Timestamp(0));
         let message = mail(None, "ops@town.example", &notice).unwrap();
         assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
     }
 
     #[test]
     fn a_mail_says_in_its_subject_what_is_the_matter_and_nothing_can_be_smuggled_into_it() {
+        let warning = |text: &str| NoticeWarning { id: String::new(), text: text.into(), remedy: None };
         let notice = Notice {
+            link: "https://10.0.0.1:8443/".into(),
+            warnings: vec![warning("VM web failed\r\nBcc: all@town.example"), warning("VM mail failed")],
             city: "Águeda".into(),
             id: "vm_failing:1".into(),
             event: NoticeEvent::Begun,
@@ -220,6 +245,8 @@ mod tests {
             "{headers}"
         );
         assert!(!headers.lines().any(|line| line.starts_with("Bcc")), "{headers}");
+        assert!(subject(&notice).ends_with("(and 1 more)"));
+        assert!(["VM mail failed", notice.link.as_str()].iter().all(|part| body(&notice).contains(part)));
         let again = mail(None, "ops@town.example", &notice).expect("a mail");
         let id = |message: &Message| message.headers().get_raw("Message-ID").map(str::to_owned);
         assert!(id(&message).is_some() && id(&message) == id(&again));

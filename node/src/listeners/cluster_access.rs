@@ -35,7 +35,10 @@ use scp_state::State;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    alerts::post::{self, Post},
+    alerts::{
+        link,
+        post::{self, Post, Recipient},
+    },
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
@@ -262,14 +265,13 @@ impl Nodes for ClusterAccess {
         self.contacts.ask_all().await
     }
 
-    async fn test_alert(&self, alert: &Alert) -> Result<(), String> {
+    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), String> {
         let state = self.proposer.published.state();
         let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let sent_by = state.nodes.get(&self.me()).map(|node| node.profile.name.to_string());
-        self.post
-            .unsealed(&state, &self.proposer.keyring())
-            .send(alert, &post::on_trial(city, sent_by.unwrap_or_default(), self.now()))
-            .await
+        let link = link::console(&state, self.me(), &state.nodes_up().map(|node| node.id).collect()).await;
+        let notice = post::on_trial(city, sent_by.unwrap_or_default(), link, self.now());
+        self.post.send(&Recipient::new(alert, project, state, &self.proposer.keyring()), &notice).await
     }
 
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId> {

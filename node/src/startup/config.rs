@@ -72,7 +72,7 @@ pub struct Flags {
     /// Program that sends alerts by mail [default: /usr/sbin/sendmail]
     #[arg(long)]
     pub sendmail: Option<PathBuf>,
-    /// Seconds that a warning, or its end, must last before it is sent as an alert [default: 30]
+    /// Seconds that a critical warning must last before it is sent as an alert; the other delays of alerts are multiples of it [default: 20]
     #[arg(long, value_name = "SECONDS")]
     pub alert_after_s: Option<u64>,
     /// Logs as JSON lines
@@ -170,8 +170,8 @@ impl Names {
 }
 
 /// Delay before alerting, in seconds, so that a brief warning, as during the start of a new release, wakes
-/// nobody.
-const ALERT_AFTER_S: u64 = 30;
+/// nobody. With the age of a probe and the polling, an outage is sent within 90 seconds.
+const ALERT_AFTER_S: u64 = 20;
 
 impl Config {
     /// Merges the flags, the configuration file and the defaults.

@@ -295,9 +295,10 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     let alerts = Alerts {
         proposer: proposer.clone(),
         cluster: cluster.clone(),
-        status: |cluster| Box::pin(seen_here(cluster)),
+        status: |cluster, recency| Box::pin(seen_here(cluster, recency)),
         contacts: core.contacts.clone(),
         post: Post::new(start.config.sendmail.clone()),
+        power: core.power.clone(),
         data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };

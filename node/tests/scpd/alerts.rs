@@ -13,6 +13,7 @@ use scp_api::{
     server::seen_here,
     v1::{Health, Notice, NoticeEvent},
 };
+use scp_cluster::{Consistency, probe::Recency};
 use scp_model::{Command, RequestId, ResourceId, alert::Alert, command::CreateResource, resource::Spec};
 use tokio::net::TcpListener;
 use uuid::Uuid;
@@ -55,12 +56,15 @@ impl Hook {
     }
 
     fn got(&self, id: &str, event: NoticeEvent) -> bool {
-        self.taken.lock().expect("no panic").iter().any(|notice| notice.id == id && notice.event == event)
+        let taken = self.taken.lock().expect("no panic");
+        taken
+            .iter()
+            .any(|notice| notice.event == event && notice.warnings.iter().any(|warning| warning.id == id))
     }
 }
 
 async fn add_alert(server: &Server, called: &str, address: String) {
-    let spec = Spec::Alert(Alert { address, relay: None, told: BTreeMap::new() });
+    let spec = Spec::Alert(Alert::new(address));
     let create = CreateResource { id: ResourceId(Uuid::new_v4()), name: name(called), project: None, spec };
     // Retry until the city's format level supports alerts.
     eventually("the alert is added", async || {
@@ -119,6 +123,17 @@ async fn a_warning_and_its_end_arrive_once_each_although_the_leader_is_what_was_
     assert_eq!((subjects("CRITICAL"), subjects("Over")), (1, 1));
     let text = std::fs::read_to_string(&mailbox).expect("there are mails");
     assert!(text.starts_with("to ops@town.example\n"), "{text}");
+
+    let survivor = servers.iter().find(|server| id(server) != leader).expect("there are three");
+    let state = cluster(survivor).read(Consistency::Stale).await.expect("it has a state").state;
+    let links: Vec<String> = state
+        .nodes
+        .values()
+        .filter(|node| node.id != leader)
+        .map(|node| format!("https://{}/", node.profile.api_address))
+        .collect();
+    let first = hook.taken.lock().expect("no panic")[0].clone();
+    assert!(links.contains(&first.link), "{first:?}");
     daemon.shutdown().await;
 }
 
@@ -128,7 +143,9 @@ async fn a_server_that_is_left_alone_never_says_healthy_and_tells_it_once() {
     let hook = Hook::default();
     let address = hook.listen().await;
     add_alert(&servers[0], "hook", format!("http://{address}/town")).await;
-    let seen = async || seen_here(&*cluster(&servers[0])).await.expect("it answers without the others");
+    let seen = async || {
+        seen_here(&*cluster(&servers[0]), Recency::Minute).await.expect("it answers without the others")
+    };
     eventually("all is well", async || seen().await.health == Health::Healthy).await;
 
     servers[1].stop().await;
@@ -157,9 +174,9 @@ async fn an_address_that_hangs_or_refuses_is_named_and_holds_up_nobody() {
     add_alert(&servers[0], "mail", "mailto:ops@town.example".into()).await;
     add_alert(&servers[0], "hook", format!("http://{address}/town")).await;
 
-    let alert = |address: String| Alert { address, relay: None, told: BTreeMap::new() };
     let cluster = cluster(&servers[0]);
-    let failure = async |address: String| cluster.test_alert(&alert(address)).await.expect_err("it fails");
+    let failure =
+        async |address: String| cluster.test_alert(&Alert::new(address), None).await.expect_err("it fails");
     let told = failure("mailto:ops@town.example".into()).await;
     assert!(
         told.contains("no program that sends mail") && told.contains("scpctl alert add --help"),
@@ -167,7 +184,7 @@ async fn an_address_that_hangs_or_refuses_is_named_and_holds_up_nobody() {
     );
     assert!(failure(format!("http://{address}/nowhere")).await.contains("404 Not Found"));
     assert!(failure(format!("http://{silent}/")).await.contains("timed out"));
-    cluster.test_alert(&alert(format!("http://{address}/town"))).await.expect("it is taken");
+    cluster.test_alert(&Alert::new(format!("http://{address}/town")), None).await.expect("it is taken");
     assert!(hook.got("test", NoticeEvent::Test));
     drop(hanging);
 }

@@ -138,6 +138,9 @@ pub struct Warning {
     pub id: String,
     #[serde(default)]
     pub severity: Severity,
+    /// The id of the project whose service the warning concerns. That project's members see the warning too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// When the condition began, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,

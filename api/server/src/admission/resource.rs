@@ -122,10 +122,11 @@ impl<'a> Look<'a> {
     }
 }
 
-/// The permissions needed to see and to change a kind.
-pub(crate) fn actions(kind: Kind) -> (Action, Action) {
+/// The permissions needed to see and to change a resource of a project, or of the city.
+pub(crate) fn actions(kind: Kind, owner: Option<ProjectId>) -> (Action, Action) {
     match (kind, kind.about().is_of_city) {
-        // Even reading alerts needs `AlertManage`, because webhook URLs are secrets, and warnings name tenants' resources.
+        // Even reading alerts needs the right to manage them, because webhook URLs are secrets.
+        (Kind::Alert, _) if owner.is_some() => (Action::ResourceManage, Action::ResourceManage),
         (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
         (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
         (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
@@ -140,7 +141,10 @@ pub(crate) fn scope(project: Option<ProjectId>) -> Scope {
 impl Call {
     /// Finds a resource among those that the caller may see.
     pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
-        let (read, _) = actions(kind);
+        if kind == Kind::Alert {
+            return self.find_alert(text, project);
+        }
+        let (read, _) = actions(kind, None);
         // Ignore the project for city-wide kinds, because clients send their context's project with every
         // name.
         let project = project.filter(|_| !kind.about().is_of_city);
@@ -166,15 +170,36 @@ impl Call {
         if found.is_empty() && kind == Kind::FloatingIp {
             found.extend(floating_at(&self.state, text).map(|(it, _)| it).filter(visible));
         }
-        match found[..] {
-            [] => Err(Problem::not_found(kind.word(), text)),
-            [found] => Ok(found),
-            [_, _, ..] => {
-                let word = kind.word().replace('_', " ");
-                let what = format!("{} projects have a {word} {}", found.len(), shown(text));
-                Err(Problem::new(Code::Ambiguous, what)
-                    .remedy("Name the project (scpctl --project PROJECT), or give the id."))
+        the_only(&found, kind, text)
+    }
+
+    /// Finds an alert: that of the given project, or else the city's, or else, if no project is given, any project's.
+    fn find_alert(&self, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let find = |owner: Option<ProjectId>| {
+            let found = self.state.find_resource(Kind::Alert, owner, text)?;
+            self.allowed(actions(Kind::Alert, owner).0, scope(owner)).then_some(found)
+        };
+        let found: Vec<&Resource> = match find(within).or_else(|| find(None)) {
+            Some(found) => vec![found],
+            None if within.is_some() => Vec::new(),
+            None => {
+                self.projects(Action::ResourceManage).into_iter().filter_map(|id| find(Some(id))).collect()
             }
+        };
+        the_only(&found, Kind::Alert, text)
+    }
+}
+
+fn the_only<'a>(found: &[&'a Resource], kind: Kind, text: &str) -> Result<&'a Resource, Problem> {
+    match *found {
+        [] => Err(Problem::not_found(kind.word(), text)),
+        [found] => Ok(found),
+        [_, _, ..] => {
+            let word = kind.word().replace('_', " ");
+            let what = format!("{} projects have a {word} {}", found.len(), shown(text));
+            Err(Problem::new(Code::Ambiguous, what)
+                .remedy("Name the project (scpctl --project PROJECT), or give the id."))
         }
     }
 }

@@ -76,7 +76,9 @@ impl Call {
         match subject {
             Subject::Vm(_) => self.may(Action::VmManage, owner),
             Subject::Keypair(_) => self.may(Action::KeypairManage, owner),
-            Subject::Resource(key) => self.may(resource::actions(key.kind).1, owner),
+            Subject::Resource(key) => {
+                self.may(resource::actions(key.kind, self.state.project_of(subject)).1, owner)
+            }
             Subject::Image(id) => match self.state.compute.images.get(&id).map(|image| image.visibility) {
                 Some(Visibility::Public) => self.may(Action::ImagePublish, owner),
                 Some(Visibility::Private) | None => self.may(Action::ImageManage, owner),

@@ -69,7 +69,8 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     let from = &settings.registries;
     let mirrors = [&from.pypi, &from.npm, &from.composer, &from.debian].into_iter().flatten();
     let tokens = settings.mail.iter().flat_map(|it| &it.oauth).map(|it| &it.token_url);
-    let webhooks = state.each::<Alert>().map(|(_, it)| &it.address);
+    let webhooks =
+        state.each::<Alert>().filter(|(resource, _)| resource.project.is_none()).map(|(_, it)| &it.address);
     let mut all: Vec<_> = mirrors.chain(tokens).chain(webhooks).map(|url| (url.clone(), None)).collect();
     all.extend(settings.acme.iter().map(|it| (it.directory.clone(), it.root.clone())));
     all.extend(state.backups.targets.values().filter_map(|target| match &target.access.location {

@@ -92,7 +92,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let name = names.of(&resource.name, resource.id);
         let remedy = format!("See its services: scpctl app show {name}");
         let message = scp_model::message::app_service_down(name, names.words(&why));
-        out.add_coded("app_degraded", &message, &remedy).about(resource.id);
+        out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
     warn_of_shares(state, names, out);
     for (resource, certificate) in state.each::<Certificate>() {
@@ -108,7 +108,14 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
                 true => "See the routes' certificates: scpctl certificate list",
                 false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",
             };
-            out.add("route_certificate", message, remedy).about(resource.id);
+            let added =
+                out.add("route_certificate", message, remedy).about(resource.id).of_project(resource.project);
+            let has_expired =
+                certificate.issued.as_ref().is_some_and(|issued| issued.not_after <= state.time);
+            let has_route = state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
+            if has_expired && (has_route || resource.project.is_none()) {
+                added.critical();
+            }
         }
     }
     let settings = state.app_settings();

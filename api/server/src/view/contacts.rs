@@ -12,7 +12,7 @@ use scp_state::State;
 use super::{
     Names,
     status::{Quorum, Seen},
-    warnings::{WARNINGS_EACH, Warnings, plural},
+    warnings::{WARNINGS_EACH, Warnings, may_be_off, plural},
 };
 use crate::health;
 
@@ -27,7 +27,7 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
     for (node, contact) in up.take(WARNINGS_EACH) {
         let name = node.profile.name.as_str();
         match contact {
-            Contact::Silent(since) => silent(name, *since, out),
+            Contact::Silent(since) => silent(state, node, *since, seen.at, out),
             Contact::Answers(None) => {}
             Contact::Answers(Some(standing)) => {
                 if quorum == Quorum::Reached {
@@ -36,7 +36,6 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
                 if standing.starts_guests {
                     starts_guests(name, out);
                 }
-                undelivered(state, standing, out);
                 super::encryption::warn(state, seen, name, standing, out);
                 failures(state, name, standing, seen.names, out);
             }
@@ -79,12 +78,16 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
     }
 }
 
-fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
+fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, out: &mut Warnings) {
+    let name = &node.profile.name;
     let message = format!("{name} does not answer");
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
     // Give this warning the id of the `node_down` warning, so that both count as one issue when the node is
     // marked down a moment later.
-    out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
+    let added = out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since);
+    if !may_be_off(state, node, now) {
+        added.critical();
+    }
 }
 
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
@@ -116,16 +119,6 @@ fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
         let since = Timestamp(seen.at.0.saturating_sub(ms));
         let added = out.add("agreement_stands_still", message, remedy).about(name).since(Some(since));
         added.failure(format!("{name} does not replicate the Raft log"));
-    }
-}
-
-fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
-    for (id, why) in &standing.undelivered {
-        let key = ResourceKey { kind: Kind::Alert, id: *id };
-        let Some(alert) = state.resources.get(&key) else { continue };
-        let message = format!("alerts are not delivered to {}: {why}", alert.name);
-        let remedy = format!("Fix it, then try: scpctl alert test {}", alert.name);
-        out.add("alert_undelivered", message, remedy).about(id);
     }
 }
 

@@ -1,7 +1,7 @@
-//! Warnings about databases that accept no writes, lag or run out of memory.
+//! Warnings about databases that are lost, need help, lag or run out of memory.
 
 use scp_model::{
-    database::{Aside, Database, DatabaseStatus, MemberPhase},
+    database::{Aside, Database, DatabaseStatus},
     resource::Resource,
 };
 use scp_state::State;
@@ -15,7 +15,6 @@ const OOM_KILL_SHOWN_FOR_MS: u64 = 60 * 60 * 1000;
 const DIVERGED_SHOWN_FOR_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
-    let mut silent = Vec::new();
     for (resource, _) in state.each::<Database>() {
         let Some(status) = state.storage.databases.get(&resource.id) else { continue };
         if status.is_lost() {
@@ -25,53 +24,21 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
                 "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups: scpctl db delete {name}"
             );
             let remedy = super::backup_targets::remedy_for_loss(state).unwrap_or(remedy.as_str());
-            out.add("database_lost", message, remedy).critical();
+            out.add("database_lost", message, remedy)
+                .about(resource.id)
+                .of_project(resource.project)
+                .critical();
             continue;
         }
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
-        if !state.takes_writes(resource.id) {
-            silent.push((resource, status));
-        }
         if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
             let remedy = format!("See its members: scpctl db show {name}");
             let message = format!("database {name}: {}", names.words(message));
-            out.add("database_needs_help", message, remedy).about(resource.id);
+            out.add("database_needs_help", message, remedy).about(resource.id).of_project(resource.project);
         }
         warn_of_members(state, resource, status, names, out);
     }
-    for (Resource { id, name, .. }, status) in silent.into_iter().take(WARNINGS_EACH) {
-        let name = names.of(name, id);
-        let mut message = format!("database {name} takes no writes at the moment");
-        let causes = causes(state, status);
-        if !causes.is_empty() {
-            message = format!("{message}: {}", names.words(&causes.join("; ")));
-        }
-        let remedy = format!("See what its members wait for: scpctl db show {name}");
-        out.add("database_unavailable", message, remedy).about(id).critical();
-    }
-}
-
-/// Why a database takes no writes, as far as its members have reported it.
-fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
-    let mut causes = Vec::new();
-    causes.extend(
-        status.upgrade_in_progress().map(|it| format!("its upgrade to {} is {}", it.to, it.phase.word())),
-    );
-    for (id, member) in &status.members {
-        let Some(node) = state.nodes.get(id) else { continue };
-        let name = &node.profile.name;
-        if !node.is_up() {
-            causes.push(format!("{name} is down"));
-        } else if member.phase == MemberPhase::Failing {
-            causes.extend(member.message.iter().map(|message| format!("on {name}, {message}")));
-        } else if status.primary == Some(*id) {
-            causes.extend(member.health.write_error.clone());
-            let waiting = member.health.waiting_commits;
-            causes.extend((waiting > 0).then(|| plural(waiting, "waiting commit")));
-        }
-    }
-    causes
 }
 
 /// Returns status notes that name the databases with recent diverged transactions. They are not warnings,
@@ -116,7 +83,7 @@ fn warn_of_members(
             );
             let remedy =
                 format!("{remedy}; for more memory: scpctl db resize {name} --memory {}MiB", memory_mib * 2);
-            out.add("database_out_of_memory", message, &remedy).about(&about);
+            out.add("database_out_of_memory", message, &remedy).about(&about).of_project(resource.project);
         }
     }
 }

@@ -61,7 +61,7 @@ fn is_in_vault(state: &State, resource: &Resource, now: Timestamp) -> bool {
 }
 
 pub(super) fn has_alert_address(state: &State) -> bool {
-    state.resources_of(Kind::Alert).next().is_some()
+    state.resources_of(Kind::Alert).any(|alert| alert.project.is_none())
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {

@@ -55,15 +55,6 @@ pub fn summary(services: &[Checked], names: Names) -> v1::Services {
     v1::Services { applications, databases, shares, vms, problems: problems.collect() }
 }
 
-/// The warnings for a caller who sees only the services of some projects.
-pub(super) fn own_warnings(services: &[Checked]) -> Vec<v1::Warning> {
-    let mut out = Warnings::default();
-    let down = services.iter().filter(|it| it.result.state == ServiceState::Down);
-    down.take(WARNINGS_EACH).for_each(|it| warn_of_failure(it, Names::Told, &mut out));
-    warn(services, Names::Told, &mut out);
-    out.list
-}
-
 /// Adds warnings for the problems that probes found and the state does not show.
 pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.

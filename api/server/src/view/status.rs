@@ -14,7 +14,7 @@ use scp_state::State;
 
 use super::{
     Names, access, node, overcommit, redundancy, resources, safeguards, services,
-    warnings::{Warnings, warnings},
+    warnings::{Warnings, own_warnings, warnings},
 };
 use crate::{
     health::{self, Facts, NodeFacts},
@@ -130,7 +130,10 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         nodes_total: state.nodes.len() as u64,
         nodes_up: state.nodes_up().count() as u64,
         nodes: state.nodes.values().map(|node| brief(state, agreement, node, &seen)).collect(),
-        warnings: if seen.nodes_shown() { warnings.list } else { services::own_warnings(&seen.services) },
+        warnings: match &seen.projects {
+            None => warnings.list,
+            Some(projects) => own_warnings(state, &seen, projects),
+        },
         notes: notes(state, &seen),
         vms: counts(state),
         offered: resources(sum(&|node| {

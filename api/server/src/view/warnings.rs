@@ -1,11 +1,11 @@
 //! Collects warnings from the state, from the nodes' own reports and from their reachability. `status` shows the warnings,
 //! and alerts send them to the configured destinations (`scpctl alert list`).
 
-use std::fmt::Display;
+use std::{collections::BTreeSet, fmt::Display};
 
 use scp_cluster::{Agreement, ServerCopy};
 use scp_model::{
-    Kind, NodeId, Timestamp,
+    Kind, NodeId, ProjectId, Timestamp,
     image::Image,
     message::Message,
     node::{Compute, Liveness, Node},
@@ -86,6 +86,12 @@ impl Added<'_> {
         self
     }
 
+    /// Shows the warning to a project's members, and sends it to the project's alerts. It must name no other project's objects.
+    pub(super) fn of_project(mut self, project: Option<ProjectId>) -> Self {
+        self.it().project = project.map(|id| id.to_string());
+        self
+    }
+
     pub(super) fn since(mut self, at: Option<Timestamp>) -> Self {
         self.it().since = at.map(Into::into);
         self
@@ -122,12 +128,9 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     disks::warn(state, seen, &mut out);
     super::trash::warn(state, seen.at, &mut out);
     super::server_health::warn(state, seen, &mut out);
-    databases::warn(state, seen.names, &mut out);
+    service_warnings(state, seen, seen.names, &mut out);
     redundancy::warn(state, seen, &mut out);
-    app_notices::warn(state, seen.names, &mut out);
     super::runtimes::warn(state, seen.names, seen.at, &mut out);
-    super::services::warn(&seen.services, seen.names, &mut out);
-    super::services::warn_of_balancers(&seen.failing_balancers, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
     super::backup_targets::warn(state, seen.at, seen.names, &mut out);
     super::vaults::warn(state, seen.at, seen.names, &mut out);
@@ -145,6 +148,31 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     drain_warnings(state, seen, &mut out);
     spare_room_warning(state, seen, &mut out);
     out
+}
+
+/// The warnings for a caller who sees only some projects.
+pub(super) fn own_warnings(state: &State, seen: &Seen, projects: &BTreeSet<ProjectId>) -> Vec<v1::Warning> {
+    let mut out = Warnings::default();
+    service_warnings(&state.at(seen.at), seen, Names::Told, &mut out);
+
+    let own: BTreeSet<String> = projects.iter().map(ProjectId::to_string).collect();
+    out.list.retain(|warning| warning.project.as_ref().is_some_and(|project| own.contains(project)));
+    out.list
+}
+
+/// Adds the warnings that can concern a single project.
+fn service_warnings(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {
+    databases::warn(state, names, out);
+    app_notices::warn(state, names, out);
+    super::services::warn(&seen.services, names, out);
+    super::services::warn_of_balancers(&seen.failing_balancers, names, out);
+    super::alerts::warn(state, seen, names, out);
+}
+
+/// Whether a server may be off without cause for alarm, because it was drained or the city is in maintenance. A service
+/// that stops with it has a critical warning of its own.
+pub(super) fn may_be_off(state: &State, node: &Node, now: Timestamp) -> bool {
+    node.draining || state.settings.maintenance_until.is_some_and(|end| now < end)
 }
 
 fn name_of(state: &State, id: NodeId) -> String {
@@ -183,7 +211,10 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
             }
             None => (format!("node {name} is down"), down_remedy(state, node, seen)),
         };
-        out.add("node_down", message, remedy).about(name).since(Some(since)).critical();
+        let added = out.add("node_down", message, remedy).about(name).since(Some(since));
+        if !may_be_off(state, node, seen.at) {
+            added.critical();
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use scp_client::{
     input::alert,
-    v1::{Alert, AlertCreate},
+    v1::{Alert, AlertCreate, CityRole, Resource},
 };
 
 use super::{Shown, Verb, run as run_verb};
@@ -14,11 +14,13 @@ use crate::{
 
 /// Alerts: send the warnings of `scpctl status` by mail or webhook
 ///
-/// Each warning is sent once, and its end once, from one server of the city.
+/// One cause is one message, and its end another. An administrator's alert gets all warnings of the city. A member's
+/// alert, or one that is added with --project, gets only those of that project's services.
 ///
 /// Examples:
 ///   scpctl alert add mailto:ops@town.example
 ///   scpctl alert add https://hook.example/town     gets JSON
+///   scpctl alert add mailto:desk@town.example --project library
 ///   scpctl alert test ops-town.example
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
@@ -33,7 +35,7 @@ pub enum Command {
         /// Its name [default: after its address]
         #[arg(long)]
         name: Option<String>,
-        /// SMTP relay, for example smtp://mail.town.example [default: the server's own sendmail]
+        /// SMTP relay, for example smtp://mail.town.example [default: the city's relay, or else the server's own sendmail]
         #[arg(long, value_name = "smtp://SERVER")]
         relay: Option<String>,
     },
@@ -50,15 +52,21 @@ impl Shown for Alert {
     const CREATE: &str = "alert add mailto:ops@town.example";
 
     fn columns(&self) -> [String; 3] {
-        [self.address.clone(), self.relay.clone().unwrap_or_default(), self.told.len().to_string()]
+        let warnings = if self.paused { "paused".to_owned() } else { self.told.len().to_string() };
+        [self.address.clone(), self.relay.clone().unwrap_or_default(), warnings]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![
+        let mut rows = vec![
             ("address", self.address.clone()),
             ("relay", self.relay.clone().unwrap_or_default()),
             ("told and still so", self.told.join("\n")),
-        ]
+        ];
+        rows.extend(self.added_by.clone().map(|user| ("added by", user)));
+        if self.paused {
+            rows.push(("paused", "the user who added it has left the project".to_owned()));
+        }
+        rows
     }
 }
 
@@ -67,18 +75,42 @@ fn name_of(text: &str) -> String {
     if alert::read(text).is_ok() { alert::name_of(text) } else { text.to_owned() }
 }
 
+async fn find(app: &App, text: &str) -> Result<Resource<Alert>> {
+    let project = owner(app).await?;
+    Ok(app.client().await?.get_resource::<Alert>(&name_of(text), project.as_deref()).await?)
+}
+
+async fn remove(app: &App, names: &[String]) -> Result<()> {
+    // Resolve all names first, so that nothing is deleted unless all exist.
+    let mut found = Vec::new();
+    for name in names {
+        found.push(find(app, name).await?);
+    }
+    for alert in found {
+        app.client().await?.delete_resource::<Alert>(&alert.id, None).await?;
+        app.out.talk(format!("The alert {} is deleted.", alert.name));
+    }
+    Ok(())
+}
+
+/// The project that a command is about. For an administrator that is none, unless `--project` is given.
+async fn owner(app: &App) -> Result<Option<String>> {
+    let Some(project) = app.project() else { return Ok(None) };
+    if app.global.project.is_some() {
+        return Ok(Some(project));
+    }
+    let caller = app.client().await?.whoami().await?;
+    let is_administrator = caller.user.is_none() || caller.city_roles.contains(&CityRole::Admin);
+    Ok((!is_administrator).then_some(project))
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
-        Command::Any(Verb::Delete { names, options }) => {
-            let names = names.iter().map(|name| name_of(name)).collect();
-            run_verb::<Alert>(&Verb::Delete { names, options: *options }, app).await
-        }
-        Command::Any(Verb::Show { name }) => {
-            run_verb::<Alert>(&Verb::Show { name: name_of(name) }, app).await
-        }
+        Command::Any(Verb::Delete { names, .. }) => remove(app, names).await,
+        Command::Any(Verb::Show { name }) => app.out.data(&find(app, name).await?, super::show),
         Command::Any(Verb::Label(order)) => {
-            let (name, labels) = (name_of(&order.name), order.labels.clone());
-            run_verb::<Alert>(&Verb::Label(label::Set { name, labels }), app).await
+            let order = label::Set { name: find(app, &order.name).await?.id, labels: order.labels.clone() };
+            run_verb::<Alert>(&Verb::Label(order), app).await
         }
         Command::Any(list @ Verb::List { .. }) => run_verb::<Alert>(list, app).await,
         Command::Add { address, name, relay } => {
@@ -89,17 +121,19 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let order = AlertCreate {
                 id: None,
                 name: name.clone(),
-                project: None,
+                project: owner(app).await?,
                 address: address.clone(),
                 relay: relay.clone(),
             };
-            super::create::<Alert>(app, &order).await?;
-            app.out.talk(format!("See whether it arrives: scpctl alert test {name}"));
+            let made = app.client().await?.create_resource::<Alert>(&order).await?;
+            app.out.data(&made, super::show)?;
+            let argument = if made.project.is_some() { &made.id } else { &name };
+            app.out.talk(format!("See whether it arrives: scpctl alert test {argument}"));
             Ok(())
         }
         Command::Test { name } => {
-            let name = name_of(name);
-            match app.slow_client().await?.test_alert(&name).await?.failure {
+            let Resource { id, name, .. } = find(app, name).await?;
+            match app.slow_client().await?.test_alert(&id).await?.failure {
                 None => app.out.talk(format!(
                     "The test alert was delivered to {name}.\n\
                      This tested one server. Any server may send alerts, so run this command on each."

@@ -115,7 +115,7 @@ impl Nodes for TestCluster {
         BTreeMap::new()
     }
 
-    async fn test_alert(&self, _: &Alert) -> Result<(), String> {
+    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), String> {
         Err("this server sends no warnings".into())
     }
 

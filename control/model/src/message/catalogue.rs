@@ -39,6 +39,12 @@ catalogue! {
     // Logins of applications at their databases.
     too_many_database_logins(limit) = "database logins of one application: at most {limit}";
 
+    // Alerts.
+    too_many_alerts(limit) = "alerts of one project: at most {limit}";
+    project_alert_has_no_relay() = "a project's alerts use the city's mail relay";
+    project_webhook_needs_tls() = "a project's webhook must begin with https://";
+    alert_paused(alert, project) = "the alert {alert} of project {project} is paused, because the user who added it has left the project";
+
     // Mail.
     mail_queue_stuck(node, error) = "the mail queue on {node} is stuck: {error}";
 

@@ -107,11 +107,13 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
     (!empty).then(|| format!("its {}", [parts.to_vec(), connected].concat().join(", ")))
 }
 
-/// Deletes the project's unused networks, routers and security groups, and its backup schedules. Dependent
+/// Deletes the project's unused networks, routers and security groups, its backup schedules and its alerts. Dependent
 /// resources are deleted first.
 fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
     let networks = [Kind::Router, Kind::Network, Kind::SecurityGroup];
-    for kind in networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup]) {
+    for kind in
+        networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup, Kind::Alert])
+    {
         let of_project = change.state.resources_of(kind).filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));

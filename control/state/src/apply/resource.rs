@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     NameScope, State,
-    limits::RESOURCES_MAX,
+    limits::{PROJECT_ALERTS_MAX, RESOURCES_MAX},
     resources::{self, Draft},
 };
 
@@ -157,7 +157,12 @@ impl State {
 
     /// Checks that a project may have one more resource of this kind, under this name.
     pub(super) fn may_add(&self, kind: Kind, project: Option<ProjectId>, name: &Name) -> Verdict {
-        if let Some(project) = project {
+        if let (Some(project), Kind::Alert) = (project, kind) {
+            self.known_project(project)?;
+            if self.count_of(project, kind) >= PROJECT_ALERTS_MAX {
+                return Err(scp_model::message::too_many_alerts(PROJECT_ALERTS_MAX).limit_reached());
+            }
+        } else if let Some(project) = project {
             let temporary = self.proof_objects(project).filter(|it| it.kind() == kind.word()).count() as u64;
             let (limit, used) =
                 (self.quota_of(project, kind), self.count_of(project, kind).saturating_sub(temporary));
@@ -174,7 +179,8 @@ impl Change<'_> {
         let kind = spec.kind();
         let is_of_console =
             kind == Kind::Certificate && project.is_none() && name.as_str() == Certificate::OF_CONSOLE;
-        if kind.about().is_of_city != project.is_none() && !is_of_console {
+        let has_any_owner = kind == Kind::Alert && self.state.level >= scp_model::Level::FIFTH;
+        if kind.about().is_of_city != project.is_none() && !is_of_console && !has_any_owner {
             let owner = if project.is_none() { "a project" } else { "the city" };
             return Err(invalid("project", format!("{} belongs to {owner}", kind.word())));
         }

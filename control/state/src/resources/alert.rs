@@ -1,15 +1,38 @@
 //! Validates alerts, the destinations of warnings.
 
-use scp_model::{Rejection, alert::Alert, control_character};
+use scp_model::{
+    Rejection,
+    alert::Alert,
+    control_character, message,
+    resource::{Of, Resource},
+    tenancy::CityRole,
+};
 
 use super::{Draft, invalid};
-use crate::limits::{ALERT_ADDRESS_BYTES_MAX, MESSAGE_BYTES_MAX, TOLD_MAX};
+use crate::{
+    State,
+    limits::{ALERT_ADDRESS_BYTES_MAX, MESSAGE_BYTES_MAX, TOLD_MAX},
+};
+
+impl State {
+    /// Whether a project's alert receives nothing, because the user who added it can no longer see the project.
+    pub fn is_alert_paused(&self, resource: &Resource) -> bool {
+        let added_by = Alert::of(&resource.spec).and_then(|alert| alert.added_by);
+        let Some((project, user)) = resource.project.zip(added_by) else { return false };
+        !self.tenancy.users.get(&user).is_some_and(|user| {
+            user.enabled && (user.grants.contains_key(&project) || user.city_roles.contains(&CityRole::Admin))
+        })
+    }
+}
 
 /// Validates an alert. Its address cannot change, because the alert records which warnings were already sent to that address.
 pub(super) fn alert(draft: &Draft<'_>, asked: Alert) -> Result<Alert, Rejection> {
     let is_sendable = asked.address.starts_with("mailto:") || asked.address.starts_with("http");
     if !is_sendable {
         return Err(invalid("address", "begins with neither mailto: nor https://"));
+    }
+    if draft.project.is_some() && asked.relay.is_some() {
+        return Err(message::project_alert_has_no_relay().invalid("relay"));
     }
     for (field, text) in [("address", Some(&asked.address)), ("relay", asked.relay.as_ref())] {
         let Some(text) = text else { continue };

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use scp_model::{
-    NodeId, ResourceId, VmId,
+    NodeId, ProjectId, ResourceId, VmId,
     app::InstanceKey,
     database::Database,
     network::{
@@ -14,6 +14,7 @@ use scp_model::{
         spec::{FloatingIp, Network, Port, Subnet},
         verdict::{Packet, Payload, allowed_by},
     },
+    node::Node,
     resource::Resource,
 };
 
@@ -76,6 +77,11 @@ pub enum NoWay {
     Disabled(ResourceId),
     /// The subnet of this address has no gateway, is not connected to its router, or that router is disabled.
     Unrouted(IpAddr),
+}
+
+/// Whether a router forwards packets to this address, unlike to loopback or multicast addresses.
+fn is_routable(address: Ipv4Addr) -> bool {
+    !matches!(address.octets()[0], 0 | 127 | 224..)
 }
 
 impl State {
@@ -188,11 +194,9 @@ impl State {
         let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
         let server = node.and_then(|node| self.nodes.get(&node)).or_else(any);
         let project = port.project.and_then(|project| self.tenancy.projects.get(&project));
-        let step = server.zip(project).and_then(|(server, project)| {
-            let own_address = server.profile.mesh_address.ip();
-            let perimeter = Perimeter::new(&self.surroundings_of(server.id), own_address, &server.interfaces);
-            perimeter.judge(&project.egress, to, payload)
-        });
+        let step = server
+            .zip(project)
+            .and_then(|(server, project)| self.perimeter_of(server).judge(&project.egress, to, payload));
         Trace::Perimeter { router, step, node }
     }
 
@@ -204,17 +208,34 @@ impl State {
             let instance = self.instance(instance)?;
             let (port, server) = (instance.port?, self.nodes.get(&instance.node)?);
             let network = self.spec_of::<Port>(port)?.network;
-            let own_address = server.profile.mesh_address.ip();
-            let perimeter = Perimeter::new(&self.surroundings_of(server.id), own_address, &server.interfaces);
             Some(
                 self.router_of(network)?.1.has_way_out
                     && self.subnet_with(network, address).is_none()
                     && self.route_to(network, address).is_none()
                     && self.stopped_at(port, address, payload).is_none()
-                    && perimeter.judge(&project.egress, to, payload).is_none_or(Step::accepts),
+                    && self
+                        .perimeter_of(server)
+                        .judge(&project.egress, to, payload)
+                        .is_none_or(Step::accepts),
             )
         };
-        !matches!(to.octets()[0], 0 | 127 | 224..) && verdict() == Some(true)
+        is_routable(to) && verdict() == Some(true)
+    }
+
+    /// Whether a project's workloads may open a TCP connection to this address from every server. A server that connects
+    /// on behalf of the project follows the same rules.
+    pub fn lets_project_out(&self, project: ProjectId, to: Ipv4Addr, tcp_port: u16) -> bool {
+        let Some(project) = self.tenancy.projects.get(&project) else { return false };
+        let accepts = |server: &Node| {
+            self.perimeter_of(server)
+                .judge(&project.egress, to, Payload::Tcp(tcp_port))
+                .is_none_or(Step::accepts)
+        };
+        is_routable(to) && self.nodes.values().all(accepts)
+    }
+
+    fn perimeter_of(&self, server: &Node) -> Perimeter {
+        Perimeter::new(&self.surroundings_of(server.id), server.profile.mesh_address.ip(), &server.interfaces)
     }
 
     /// Looks up an address in the static routes of the network's router, by longest prefix match.

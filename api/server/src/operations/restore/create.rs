@@ -51,7 +51,12 @@ fn is_optional(record: &SavedRecord) -> bool {
         SavedSpec::Image(it) => !it.is_archive,
         SavedSpec::Resource(it) => matches!(
             it.kind(),
-            Kind::Router | Kind::FloatingIp | Kind::LoadBalancer | Kind::Certificate | Kind::IscsiExport
+            Kind::Router
+                | Kind::FloatingIp
+                | Kind::LoadBalancer
+                | Kind::Certificate
+                | Kind::IscsiExport
+                | Kind::Alert
         ),
     }
 }

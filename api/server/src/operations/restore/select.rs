@@ -143,10 +143,10 @@ impl Selector<'_> {
         }
     }
 
-    /// Whether to restore this object. A copy gets no public address, and a test restore no router either.
+    /// Whether to restore this object. A copy gets no public address and no alerts, and a test restore no router either.
     fn is_wanted(&self, record: &SavedRecord) -> bool {
         match record.kind() {
-            Some(Kind::FloatingIp | Kind::Certificate | Kind::IscsiExport) => {
+            Some(Kind::FloatingIp | Kind::Certificate | Kind::IscsiExport | Kind::Alert) => {
                 self.request.purpose == Purpose::Return
             }
             Some(Kind::Router) => self.request.purpose != Purpose::Proof,

@@ -1,22 +1,25 @@
 //! Routes for alerts: the destinations of warnings.
 
-use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use axum::extract::Path;
 use scp_model::{
-    Kind,
-    alert::Alert,
+    Kind, Level,
+    alert::{Alert, AlertStage},
     login_url::LoginUrl,
+    message,
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
 
 use super::{Look, Made, Served};
 use crate::{
+    admission::resource::{actions, scope},
     authorize::{Action, Scope},
     call::{Answer, Call},
     input::alert,
     invalid::Invalid,
+    throttle::too_many,
     v1::{self, NewResource, Problem},
 };
 
@@ -25,7 +28,7 @@ impl Served for Alert {
     type Create = v1::AlertCreate;
     type Change = v1::NothingToChange;
 
-    fn view(&self, _: &State, _: &Resource) -> Self::View {
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let is_mail = self.address.starts_with("mailto:");
         v1::Alert {
             address: if is_mail {
@@ -34,7 +37,17 @@ impl Served for Alert {
                 LoginUrl::read(&self.address).masked_password()
             },
             relay: self.relay.as_deref().map(|url| LoginUrl::read(url).masked_password()),
-            told: self.told.keys().cloned().collect(),
+            told: self
+                .told
+                .iter()
+                .filter(|(_, told)| told.stage != AlertStage::Over)
+                .map(|(id, _)| id.clone())
+                .collect(),
+            added_by: self
+                .added_by
+                .and_then(|id| state.tenancy.users.get(&id))
+                .map(|user| user.name.to_string()),
+            paused: state.is_alert_paused(resource),
         }
     }
 
@@ -48,18 +61,39 @@ impl Made for Alert {
         body.head()
     }
 
-    fn asked(_: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let address = invalid.take("address", alert::read(&body.address));
         let relay = body.relay.as_deref().map(|text| invalid.take("relay", alert::relay(text)));
         if let (Some(alert::Destination::Hook(_)), Some(_)) = (&address, &relay) {
             invalid.add("relay", "is for mail; a webhook is called directly");
         }
+        if look.project.is_some()
+            && matches!(&address, Some(alert::Destination::Hook(url)) if url.scheme() != "https")
+        {
+            invalid.add("address", message::project_webhook_needs_tls().english());
+        }
         let address = match address? {
             alert::Destination::Mail(mail) => format!("mailto:{mail}"),
             alert::Destination::Hook(url) => url.to_string(),
         };
-        Some(Spec::Alert(Self { address, relay: relay.flatten(), told: BTreeMap::new() }))
+        Some(Spec::Alert(Self { relay: relay.flatten(), ..Self::new(address) }))
     }
+}
+
+/// Whether a new alert is the city's. Without a project it is, unless the caller can only add one to a project.
+pub(super) fn is_for_city(call: &Call, project: Option<&str>) -> bool {
+    project.is_none()
+        && (call.allowed(Action::AlertManage, Scope::City)
+            || call.projects(Action::ResourceManage).is_empty())
+}
+
+/// Records who adds a project's alert.
+pub(super) fn note_user(call: &Call, spec: &mut Spec) -> Result<(), Problem> {
+    if let Spec::Alert(alert) = spec {
+        call.needs_level(Level::FIFTH)?;
+        alert.added_by = call.identity.user();
+    }
+    Ok(())
 }
 
 /// Send a test warning from the node that receives the request.
@@ -70,7 +104,17 @@ impl Made for Alert {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn test(call: Call, Path(name): Path<String>) -> Answer {
     let found = call.find_resource(Kind::Alert, &name, None)?;
-    call.may(Action::AlertManage, Scope::City)?;
+    call.may(actions(Kind::Alert, found.project).1, scope(found.project))?;
+    if let Some(project) = found.project {
+        // Members must not be able to flood somebody's mailbox through the city's relay.
+        let attempt = call
+            .server
+            .shared
+            .throttle
+            .attempt(&format!("alerts of {project}"), Ipv4Addr::UNSPECIFIED.into());
+        attempt.map_err(|wait| too_many("test messages of this project", wait))?;
+    }
+
     let alert = Alert::of(&found.spec).expect("it was looked for among its kind");
-    call.ok(&v1::AlertTest { failure: call.cluster().test_alert(alert).await.err() })
+    call.ok(&v1::AlertTest { failure: call.cluster().test_alert(alert, found.project).await.err() })
 }

@@ -56,6 +56,7 @@ pub use crate::admission::resource::{Look, Made, Served};
 use crate::{
     Server,
     admission::{may_take_hosts, resource::scope},
+    authorize::Action,
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
@@ -209,12 +210,12 @@ fn page_of<T: Served>(
     call: &Call,
     query: &v1::ListQuery,
 ) -> Result<v1::List<v1::Resource<T::View>>, Problem> {
-    let by_project = if T::KIND.about().is_of_city { ByProject::No } else { ByProject::Yes };
+    let is_only_of_city = T::KIND.about().is_of_city && T::KIND != Kind::Alert;
+    let by_project = if is_only_of_city { ByProject::No } else { ByProject::Yes };
     let filter: Filter<ResourceId, NoPhase> = Filter::new(call, query, by_project)?;
-    let (read, _) = actions(T::KIND);
     let keep = |it: &&Resource| {
         filter.keeps(Subject::Resource(it.key()), &it.name, it.project)
-            && call.allowed(read, scope(it.project))
+            && call.allowed(actions(T::KIND, it.project).0, scope(it.project))
     };
     let kept = call.state.resources_of(T::KIND).filter(keep);
     let state = call.state.at(call.cluster().now());
@@ -241,21 +242,24 @@ async fn create<T: Made>(
 ) -> Answer {
     let Labelled { labels, rest: body, .. } = body;
     let head = T::head(&body);
-    let (_, manage) = actions(T::KIND);
+    let is_of_city = match T::KIND {
+        Kind::Alert => alert::is_for_city(&call, head.project),
+        kind => kind.about().is_of_city,
+    };
     let mut invalid = Invalid::default();
-    let project = match (T::KIND.about().is_of_city, head.project) {
+    let project = match (is_of_city, head.project) {
         (true, None) => None,
         (true, Some(_)) => {
             invalid.add("project", "it belongs to the city: leave it out");
             None
         }
         (false, text) => {
-            let project = call.project_for(manage, text).map_err(Unusable::from);
+            let project = call.project_for(Action::ResourceManage, text).map_err(Unusable::from);
             invalid.take("project", project).map(|project| project.id)
         }
     };
-    if project.is_some() || T::KIND.about().is_of_city {
-        call.may(manage, scope(project))?;
+    if project.is_some() || is_of_city {
+        call.may(actions(T::KIND, project).1, scope(project))?;
     }
     let id = invalid.id(head.id, ResourceId(call.made_id()));
     let name = invalid.name("name", head.name);
@@ -266,6 +270,9 @@ async fn create<T: Made>(
     call.labels = labels;
     let (id, mut spec) = (valid(id), valid(spec));
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
+    if project.is_some() {
+        alert::note_user(&call, &mut spec)?;
+    }
     if call.repeated().is_none() {
         T::prepare_creation(&mut spec, id, &call).await?;
     }
@@ -294,7 +301,7 @@ async fn change<T: Served>(
 ) -> Answer {
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let (key, basis, project) = (resource.key(), resource.generation, resource.project);
-    call.may(actions(T::KIND).1, scope(project))?;
+    call.may(actions(T::KIND, project).1, scope(project))?;
     let reverted = T::is_revert(&body.rest).then_some(key.id);
     if let Some(answer) = call.repeated() {
         answer?;
@@ -347,7 +354,7 @@ async fn delete<T: Served>(
     }
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let key = resource.key();
-    call.may(actions(T::KIND).1, scope(resource.project))?;
+    call.may(actions(T::KIND, resource.project).1, scope(resource.project))?;
     T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
     if T::KIND == Kind::Volume {
         share_clients::is_unmounted(&call, resource).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     CityId, Command, Digest, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Resources, Timestamp, VmId,
-    alert::{Alert, Told},
+    alert::{Alert, AlertStage, Told},
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         AcceptReplica, AllowDatabaseExtension, AssignMember, AssignReplica, ChangeResource, CreateResource,
@@ -190,7 +190,23 @@ pub fn rules(world: &mut World, line: &Line<'_>) -> BTreeSet<Rule> {
 }
 
 fn told(id: &str) -> Told {
-    Told { text: format!("{id} is so"), since: Timestamp(1000) }
+    Told::new(format!("{id} is so"), Timestamp(1000))
+}
+
+/// Builds an alert. With `cause=ID`, its warnings were sent in that warning's notice, and are over.
+fn alert(world: &mut World, line: &Line<'_>) -> Alert {
+    let record = |id: &str| match line.setting("cause") {
+        Some(cause) => Told { cause: Some(cause.to_owned()), stage: AlertStage::Over, ..told(id) },
+        None => told(id),
+    };
+    Alert {
+        address: line.setting("address").unwrap_or("mailto:ops@town.example").to_owned(),
+        relay: line.setting("relay").map(str::to_owned),
+        told: list(line, "told").into_iter().map(|id| (id.to_owned(), record(id))).collect(),
+        added_by: line
+            .setting("added-by")
+            .map(|user| scp_model::UserId::from_u128(world.number("user", user))),
+    }
 }
 
 /// Builds a PostgreSQL database's spec from the line's settings.
@@ -288,11 +304,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
         }),
         Kind::Database => Spec::Database(database_spec(world, line)),
         Kind::Treaty => Spec::Treaty(treaty(line)),
-        Kind::Alert => Spec::Alert(Alert {
-            address: line.setting("address").unwrap_or("mailto:ops@town.example").to_owned(),
-            relay: line.setting("relay").map(str::to_owned),
-            told: list(line, "told").into_iter().map(|id| (id.to_owned(), told(id))).collect(),
-        }),
+        Kind::Alert => Spec::Alert(alert(world, line)),
         Kind::BackupSchedule => Spec::BackupSchedule(backup_schedule(world, line)),
         Kind::Volume => Spec::Volume(volume(world, line)),
         Kind::App => Spec::App(apps::app(world, line)),

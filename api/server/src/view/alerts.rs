@@ -1,0 +1,33 @@
+//! Warnings about alert addresses that receive nothing.
+
+use scp_cluster::Contact;
+use scp_model::{Kind, ResourceKey, message};
+use scp_state::State;
+
+use super::{Names, project_reference, status::Seen, warnings::Warnings};
+
+pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {
+    let standings = seen.contacts.values().filter_map(|contact| match contact {
+        Contact::Answers(standing) => standing.as_ref(),
+        Contact::Silent(_) => None,
+    });
+    for (id, why) in standings.flat_map(|standing| &standing.undelivered) {
+        let Some(alert) = state.resources.get(&ResourceKey { kind: Kind::Alert, id: *id }) else { continue };
+        let (name, why, argument) = match alert.project {
+            Some(_) => (names.of(&alert.name, id), names.words(why), id.to_string()),
+            None => (alert.name.to_string(), why.as_str(), alert.name.to_string()),
+        };
+        let message = format!("alerts are not delivered to {name}: {why}");
+        let remedy = format!("Fix it, then try: scpctl alert test {argument}");
+        out.add("alert_undelivered", message, remedy).about(id).of_project(alert.project);
+    }
+
+    for alert in state.resources_of(Kind::Alert).filter(|alert| state.is_alert_paused(alert)) {
+        let Some(project) = alert.project else { continue };
+        let message =
+            message::alert_paused(names.of(&alert.name, alert.id), project_reference(state, project).name);
+        let remedy =
+            format!("Remove it, and add it again if it is still needed: scpctl alert remove {}", alert.id);
+        out.add_coded("alert_paused", &message, &remedy).about(alert.id).of_project(alert.project);
+    }
+}

@@ -1,0 +1,372 @@
+//! Decides which notices are due for one recipient. It does no I/O.
+//!
+//! # Guarantees
+//! - A warning is sent once it has lasted for its [delay](Class), so a brief one sends nothing.
+//! - All critical warnings that are new when one of them is due go into one notice, and end in one notice.
+//! - A warning is sent again when it becomes critical, or when it returns with another cause before its end was sent.
+//! - The end of a warning that keeps returning waits longer each time, so flapping sends a bounded number of notices.
+//!
+//! All times are multiples of one delay, that of critical warnings.
+
+mod classes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_client::v1::{NoticeEvent, NoticeWarning, Severity, Warning};
+use scp_model::{
+    Timestamp,
+    alert::{AlertStage, Told},
+};
+use scp_state::limits::{MESSAGE_BYTES_MAX, TOLD_MAX};
+
+use self::classes::{Class, LONG, hidden_by, is_lost_server, rank};
+
+/// A warning that comes and goes is due when it was present for this many delays in total.
+const INTERMITTENT: u64 = 3;
+/// A warning that was not sent is forgotten after an absence of this many delays.
+const FORGOTTEN: u64 = 6;
+/// The delays for which an end waits, after the first, second and any later notice with the same cause.
+const END_AFTER: [u64; 3] = [1, 9, LONG];
+/// The delays for which an earlier notice counts towards that.
+const REMEMBERED: u64 = 4 * LONG;
+
+/// What a recipient was sent, by warning id.
+pub type Records = BTreeMap<String, Told>;
+/// Changes to [`Records`]. `None` removes a record.
+pub type Changes = BTreeMap<String, Option<Told>>;
+
+pub fn apply(records: &mut Records, changes: &Changes) {
+    for (id, change) in changes {
+        match change {
+            Some(told) => records.insert(id.clone(), told.clone()),
+            None => records.remove(id),
+        };
+    }
+}
+
+/// The part of the city's status that concerns a recipient.
+pub struct Situation<'a> {
+    pub warnings: Vec<&'a Warning>,
+    /// The ids of the services that are not known to work. A warning about one of them has not ended.
+    pub unproven: BTreeSet<&'a str>,
+    /// Without a quorum, the status cannot confirm that anything has ended.
+    pub has_quorum: bool,
+}
+
+/// The content of one notice.
+#[derive(Debug)]
+pub struct Batch {
+    pub event: NoticeEvent,
+    pub severity: Severity,
+    pub since: Timestamp,
+    /// Never empty. The first is the most likely cause.
+    pub warnings: Vec<NoticeWarning>,
+    /// What to record once the recipient has accepted the notice.
+    pub changes: Changes,
+}
+
+/// The recent history of a warning at or above one stage.
+#[derive(Debug)]
+struct Spell {
+    first_at: Timestamp,
+    /// The start of its uninterrupted presence; `None` while it is absent.
+    since: Option<Timestamp>,
+    /// The last time that it was not known to be absent.
+    last_at: Timestamp,
+    /// For how long it was present without having been sent.
+    unsent_ms: u64,
+}
+
+impl Spell {
+    fn new(now: Timestamp) -> Self {
+        Self { first_at: now, since: None, last_at: now, unsent_ms: 0 }
+    }
+}
+
+#[derive(Debug)]
+struct Announcement {
+    id: String,
+    cause: String,
+    at: Timestamp,
+}
+
+#[derive(Debug)]
+pub struct Queue {
+    delay_ms: u64,
+    now: Timestamp,
+    spells: BTreeMap<(String, AlertStage), Spell>,
+    announced: Vec<Announcement>,
+    /// The last time at which there was a recent critical warning.
+    outage_at: Timestamp,
+    /// The last time at which a server was down.
+    lost_server_at: Timestamp,
+}
+
+/// The stages up to and including `stage`, apart from `Over`.
+fn stages_up_to(stage: AlertStage) -> impl Iterator<Item = AlertStage> {
+    [AlertStage::Warning, AlertStage::Critical].into_iter().filter(move |lower| *lower <= stage)
+}
+
+fn stage_of(warning: &Warning) -> AlertStage {
+    match warning.severity {
+        Severity::Warning => AlertStage::Warning,
+        Severity::Critical => AlertStage::Critical,
+    }
+}
+
+/// Truncates a message to the length that the state stores.
+fn cut(text: &str) -> &str {
+    let end = (0..=MESSAGE_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
+    &text[..end.unwrap_or(0)]
+}
+
+/// The start of a message without its numbers, which change while the cause stays the same.
+fn cause_of(text: &str) -> String {
+    text.chars().filter(|c| !c.is_ascii_digit()).take(MESSAGE_BYTES_MAX / 4).collect()
+}
+
+fn line(warning: &Warning) -> NoticeWarning {
+    NoticeWarning { id: warning.id.clone(), text: warning.message.clone(), remedy: warning.remedy.clone() }
+}
+
+impl Queue {
+    pub fn new(delay_ms: u64) -> Self {
+        let never = Timestamp(0);
+        Self {
+            delay_ms,
+            now: never,
+            spells: BTreeMap::new(),
+            announced: Vec::new(),
+            outage_at: never,
+            lost_server_at: never,
+        }
+    }
+
+    /// Records the current warnings. The other methods answer for this moment.
+    pub fn observe(&mut self, situation: &Situation<'_>, told: &Records, now: Timestamp) {
+        self.now = now;
+        let delay_ms = self.delay_ms;
+        let present: BTreeSet<(String, AlertStage)> = (situation.warnings.iter())
+            .flat_map(|warning| stages_up_to(stage_of(warning)).map(|stage| (warning.id.clone(), stage)))
+            .collect();
+        let sent =
+            told.iter().flat_map(|(id, told)| stages_up_to(told.stage).map(|stage| (id.clone(), stage)));
+        for key in present.iter().cloned().chain(sent) {
+            self.spells.entry(key).or_insert_with(|| Spell::new(now));
+        }
+
+        self.spells.retain(|key, spell| {
+            let is_sent = told.get(&key.0).is_some_and(|told| told.stage >= key.1);
+            if present.contains(key) {
+                spell.unsent_ms += spell.since.map_or(0, |_| now.since_ms(spell.last_at));
+                spell.since.get_or_insert(now);
+                spell.last_at = now;
+            } else {
+                spell.since = None;
+            }
+            if is_sent {
+                spell.unsent_ms = 0;
+                if situation.may_conceal(&key.0) {
+                    spell.last_at = now;
+                }
+            }
+            is_sent || now.since_ms(spell.last_at) <= FORGOTTEN * delay_ms
+        });
+        self.announced.retain(|earlier| now.since_ms(earlier.at) < REMEMBERED * delay_ms);
+
+        let is_recent_outage = |key: &(String, AlertStage)| {
+            key.1 == AlertStage::Critical && !self.has_waited(self.spells[key].first_at, LONG)
+        };
+        if present.iter().any(is_recent_outage) {
+            self.outage_at = now;
+        }
+        if situation.warnings.iter().any(|warning| is_lost_server(warning)) {
+            self.lost_server_at = now;
+        }
+    }
+
+    /// Records that the recipient has accepted notices.
+    pub fn note_sent(&mut self, changes: &Changes) {
+        for (id, told) in changes {
+            let Some(told) = told else { continue };
+            self.announced.push(Announcement { id: id.clone(), cause: cause_of(&told.text), at: self.now });
+        }
+    }
+
+    /// Whether a critical warning is waiting for its delay, so that others with the same cause can still join its notice.
+    pub fn is_gathering(&self) -> bool {
+        let waits = |spell: &Spell| spell.since.is_some_and(|since| !self.has_waited(since, 1));
+        self.spells.iter().any(|(key, spell)| key.1 == AlertStage::Critical && waits(spell))
+    }
+
+    /// The notices that are due, the most important first.
+    pub fn due(&self, situation: &Situation<'_>, told: &Records) -> Vec<Batch> {
+        let mut news: Vec<&Warning> =
+            situation.warnings.iter().copied().filter(|warning| self.is_news(warning, told)).collect();
+        news.sort_by_key(|warning| (std::cmp::Reverse(warning.severity), rank(warning)));
+        let mut recorded: BTreeSet<&str> = told.keys().map(String::as_str).collect();
+        let mut listed = BTreeSet::new();
+        news.retain(|&warning| {
+            let id = warning.id.as_str();
+            let fits = recorded.contains(id) || recorded.len() < TOLD_MAX && recorded.insert(id);
+            fits && listed.insert(id)
+        });
+        let (critical, others): (Vec<&Warning>, Vec<&Warning>) =
+            news.into_iter().partition(|warning| warning.severity == Severity::Critical);
+
+        let mut batches = Vec::new();
+        if critical.iter().any(|warning| self.is_due(warning, situation)) {
+            let mut outage = self.begin(&critical, told);
+            let has_lost_server = critical.iter().any(|warning| is_lost_server(warning));
+            let is_related = |warning: &Warning| {
+                is_lost_server(warning) || has_lost_server && Class::of(warning) == Class::Mending
+            };
+            outage
+                .warnings
+                .extend(others.iter().filter(|warning| is_related(warning)).map(|warning| line(warning)));
+            batches.push(outage);
+        }
+        let ripe = others.into_iter().filter(|warning| self.is_due(warning, situation));
+        batches.extend(ripe.map(|warning| self.begin(&[warning], told)));
+
+        // An end is decided from the records, which the notices above are about to change.
+        if batches.is_empty() {
+            batches = self.ends(told);
+        }
+        batches
+    }
+
+    /// The records of the warnings that have become milder, or have ended before the others of their notice. Nothing is
+    /// sent for these changes, but a warning that gets worse again is news.
+    pub fn eased(&self, told: &Records) -> Changes {
+        let lowered = told.iter().filter_map(|(id, record)| {
+            let stage = self.stage_now(id, record);
+            (stage < record.stage).then(|| (id.clone(), Some(Told { stage, ..record.clone() })))
+        });
+        lowered.collect()
+    }
+
+    fn has_waited(&self, since: Timestamp, delays: u64) -> bool {
+        self.now.since_ms(since) >= delays.saturating_mul(self.delay_ms)
+    }
+
+    fn spell(&self, id: &str, stage: AlertStage) -> Option<&Spell> {
+        self.spells.get(&(id.to_owned(), stage))
+    }
+
+    fn announcements<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a Announcement> {
+        self.announced.iter().filter(move |earlier| earlier.id == id)
+    }
+
+    /// Whether the recipient does not know of a warning yet.
+    fn is_news(&self, warning: &Warning, told: &Records) -> bool {
+        let Some(record) = told.get(&warning.id).filter(|record| record.stage >= stage_of(warning)) else {
+            return true;
+        };
+        let Some(spell) = self.spell(&warning.id, AlertStage::Critical) else { return false };
+
+        let cause = cause_of(&warning.message);
+        let known_at =
+            self.announcements(&warning.id).map(|earlier| earlier.at).max().unwrap_or(spell.first_at);
+        let has_returned = spell.since.is_some_and(|since| since > known_at);
+        has_returned
+            && cause != cause_of(&record.text)
+            && self.announcements(&warning.id).all(|earlier| earlier.cause != cause)
+    }
+
+    fn is_due(&self, warning: &Warning, situation: &Situation<'_>) -> bool {
+        let Some(spell) = self.spell(&warning.id, stage_of(warning)) else { return false };
+        let has_lasted = |delays: u64| {
+            spell.since.is_some_and(|since| self.has_waited(since, delays))
+                || spell.unsent_ms >= INTERMITTENT * delays * self.delay_ms
+        };
+        let class = Class::of(warning);
+        let stands_alone = match class {
+            Class::Outage | Class::DrainedServer | Class::Other => true,
+            Class::Repetition { of } => situation.warnings.iter().all(|other| other.code != of),
+            Class::Symptom => self.has_waited(self.outage_at, class.delays()),
+            Class::Mending => self.has_waited(self.outage_at.max(self.lost_server_at), class.delays()),
+        };
+        stands_alone && has_lasted(class.delays())
+    }
+
+    /// Builds the notice of warnings of one severity. The first of them leads it.
+    fn begin(&self, warnings: &[&Warning], told: &Records) -> Batch {
+        let lead = warnings[0];
+        let since = |warning: &Warning| {
+            let seen = self.spell(&warning.id, stage_of(warning)).and_then(|spell| spell.since);
+            warning.since.map(|time| time.0).or(seen).unwrap_or(self.now)
+        };
+        let record = |warning: &Warning| {
+            // A warning that has led an earlier notice keeps its own end.
+            let leads =
+                warning.id == lead.id || told.get(&warning.id).is_some_and(|before| before.cause.is_none());
+            let cause = (!leads).then(|| lead.id.clone());
+            Told {
+                cause,
+                stage: stage_of(warning),
+                ..Told::new(cut(&warning.message).to_owned(), since(warning))
+            }
+        };
+        Batch {
+            event: NoticeEvent::Begun,
+            severity: lead.severity,
+            since: since(lead),
+            warnings: warnings.iter().map(|warning| line(warning)).collect(),
+            changes: warnings.iter().map(|warning| (warning.id.clone(), Some(record(warning)))).collect(),
+        }
+    }
+
+    /// The highest stage that a sent warning has not left for long enough.
+    fn stage_now(&self, id: &str, record: &Told) -> AlertStage {
+        let cause = cause_of(&record.text);
+        let times = self.announcements(id).filter(|earlier| earlier.cause == cause).count();
+        let delays = END_AFTER[times.clamp(1, END_AFTER.len()) - 1];
+        let has_left = |spell: &Spell| spell.since.is_none() && self.has_waited(spell.last_at, delays);
+        let lasting =
+            stages_up_to(record.stage).filter(|stage| !self.spell(id, *stage).is_some_and(has_left));
+        lasting.max().unwrap_or(AlertStage::Over)
+    }
+
+    /// One notice for each earlier notice whose warnings have all ended.
+    fn ends(&self, told: &Records) -> Vec<Batch> {
+        let mut by_cause: BTreeMap<&String, Vec<(&String, &Told)>> = BTreeMap::new();
+        for (id, record) in told {
+            by_cause.entry(record.cause.as_ref().unwrap_or(id)).or_default().push((id, record));
+        }
+
+        let mut batches = Vec::new();
+        for mut members in by_cause.into_values() {
+            if members.iter().any(|(id, record)| self.stage_now(id, record) != AlertStage::Over) {
+                continue;
+            }
+            members.sort_by_key(|(_, record)| record.cause.is_some());
+            let lines = members.iter().map(|(id, record)| NoticeWarning {
+                id: (*id).clone(),
+                text: record.text.clone(),
+                remedy: None,
+            });
+            batches.push(Batch {
+                event: NoticeEvent::Ended,
+                severity: Severity::Warning,
+                since: members[0].1.since,
+                warnings: lines.collect(),
+                changes: members.iter().map(|(id, _)| ((*id).clone(), None)).collect(),
+            });
+        }
+        batches
+    }
+}
+
+impl Situation<'_> {
+    /// Whether a warning that is missing from the status may still be true.
+    fn may_conceal(&self, id: &str) -> bool {
+        let is_present = |other: &str| self.warnings.iter().any(|warning| warning.id == other);
+        let about = id.split(':').nth(1).unwrap_or_default();
+        !self.has_quorum
+            || self.unproven.contains(about) && !is_present(id)
+            || hidden_by(id).iter().any(|worse| worse != id && is_present(worse))
+    }
+}

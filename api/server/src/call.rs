@@ -163,6 +163,11 @@ impl Call {
         if let Some(PermitSlot(slot)) = parts.extensions.get() {
             slot.get_or_init(|| call.permit.clone());
         }
+        if let Some(frame::CallerSlot(slot)) = parts.extensions.remove() {
+            let taken =
+                server.shared.callers.try_take((&call.identity).into()).ok_or_else(frame::overloaded)?;
+            slot.get_or_init(|| taken);
+        }
         record_use(&call.server.shared.cluster, &call.state, call.actor());
         attempts::note_caller(&call);
         call.is_questioned(parts).await?;

@@ -81,6 +81,7 @@ async fn bounded(
         Ok(place) => place,
         Err(problem) => return problem.into_response(),
     };
+    let _caller = request.extensions_mut().get_or_insert_default::<CallerSlot>().clone();
     let is_upload = super::upload::is_upload(method, route)
         || *method == Method::PATCH && route == "/v1/uploads/{id}"
         || *method == Method::POST
@@ -125,6 +126,10 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
     }
     Ok(())
 }
+
+/// Holds the request's slot in its caller's share, once the caller is known.
+#[derive(Clone, Default)]
+pub(crate) struct CallerSlot(pub(crate) std::sync::Arc<std::sync::OnceLock<crate::slots::Slot>>);
 
 /// Takes one of the permits that limit concurrent requests. The liveness check needs none.
 fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {

@@ -63,6 +63,7 @@ pub mod routes;
 pub mod session;
 mod shared;
 mod signature_cache;
+pub mod slots;
 pub mod ssh_keys;
 pub mod staff;
 mod staging;

@@ -5,6 +5,7 @@ use scp_model::{
     ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
     app::App,
     message,
+    rejection::QuotaResource,
     resource::{Of, Resource},
     vm::VmPhase,
     volume::Volume,
@@ -24,6 +25,14 @@ use crate::v1::Problem;
 const NAMED_MAX: usize = 3;
 
 impl Call {
+    /// The remedy for a project whose files have reached its share of a server's disk.
+    pub(crate) fn how_to_free_space(&self, project: ProjectId) -> String {
+        let project = project_name(&self.state, project).unwrap_or_else(|| project.to_string());
+        format!(
+            "Ask an administrator for more space, or delete some of the project's files: scpctl project files {project}"
+        )
+    }
+
     /// Turns a rejection into a problem, using the requested name and the project of the object, if given.
     pub(crate) fn refused(
         &self,
@@ -40,9 +49,14 @@ impl Call {
                 let project = project.and_then(|project| project_name(state, project));
                 let wanted = used.saturating_add(*more);
                 let command = quota_command(project.as_deref().unwrap_or("PROJECT"), *resource, wanted);
-                Problem::from(rejection).remedy(format!(
-                    "Delete something, or ask an administrator for a larger quota: {command}"
-                ))
+                let remedy = match project {
+                    Some(project) if *resource == QuotaResource::DiskMib => format!(
+                        "Delete volumes, or files such as images and old packages (scpctl project files {project}), or ask \
+                         an administrator for a larger quota: {command}"
+                    ),
+                    _ => format!("Delete something, or ask an administrator for a larger quota: {command}"),
+                };
+                Problem::from(rejection).remedy(remedy)
             }
             Rejection::Coded { message, .. } if *message == message::trash_holds_space() => {
                 trash_holds_space()

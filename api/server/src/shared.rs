@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use scp_cluster::{Cluster, Jobs, restore::Restores};
+use scp_host::space::SystemDisk;
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     password::{PasswordCost, Passwords},
     providers, reader, session,
     signature_cache::SignatureCache,
+    slots::Slots,
     staging,
     throttle::Throttle,
     totp,
@@ -28,11 +30,11 @@ pub struct Options {
     pub password_cost: PasswordCost,
     /// Maximum number of concurrent requests, beyond which they get status 503. Each holds at most one body.
     pub requests_max: usize,
-    /// Maximum number of concurrent event streams.
+    /// Maximum number of concurrent event streams of one user. Here and below, others get a third more.
     pub watches_max: usize,
-    /// Maximum number of concurrent uploads. Each writes to disk as fast as it can.
+    /// Maximum number of concurrent uploads of one project. Each buffers up to two chunks.
     pub uploads_max: usize,
-    /// Maximum number of concurrent consoles.
+    /// Maximum number of concurrent consoles, tunnels and terminals of one user.
     pub consoles_max: usize,
     /// Timeout of every request except uploads and streams.
     pub request_timeout: Duration,
@@ -42,6 +44,8 @@ pub struct Options {
     pub open_metrics: bool,
     /// Directory in which uploaded packages are stored and unpacked.
     pub staging_dir: PathBuf,
+    /// The disk of that directory, and of the node's images.
+    pub system_disk: Arc<SystemDisk>,
     /// Directory for the logouts that wait for a quorum. If `None`, a restart forgets them.
     pub logouts_dir: Option<PathBuf>,
     /// Starts the process that reads tenants' files. If `None`, a thread of this process reads them.
@@ -60,12 +64,13 @@ impl Default for Options {
             password_cost: PasswordCost::default(),
             requests_max: 1024,
             watches_max: 4096,
-            uploads_max: 8,
+            uploads_max: 12,
             consoles_max: 256,
             request_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(60),
             open_metrics: false,
             staging_dir: std::env::temp_dir(),
+            system_disk: SystemDisk::new(std::env::temp_dir()),
             logouts_dir: None,
             reader: None,
             jobs: None,
@@ -94,9 +99,13 @@ pub struct Shared {
     pub(crate) runners: Runners,
     pub(crate) resumable: Sessions,
     pub(crate) requests: Arc<Semaphore>,
-    pub(crate) watches: Arc<Semaphore>,
-    pub(crate) uploads: Arc<Semaphore>,
-    pub(crate) consoles: Arc<Semaphore>,
+    /// Those of the requests whose caller is known.
+    pub(crate) callers: Slots,
+    pub(crate) watches: Slots,
+    pub(crate) uploads: Slots,
+    pub(crate) consoles: Slots,
+    /// The bytes of the files that are arriving, which count against their projects' quotas.
+    pub(crate) arriving: Slots,
 }
 
 /// The listener on which a request arrived.
@@ -123,7 +132,6 @@ impl Shared {
         translation: Box<dyn Translation>,
         handlers: Handlers,
     ) -> Self {
-        let places = |count| Arc::new(Semaphore::new(count));
         Self {
             cluster,
             translation,
@@ -138,16 +146,18 @@ impl Shared {
             visits: cities::Visits::default(),
             event_cache: EventCache::default(),
             meter: Meter::new(),
-            staging: staging::Staging::new(reader::Reader {
-                program: options.reader,
-                directory: options.staging_dir.clone(),
-            }),
+            staging: staging::Staging::new(
+                reader::Reader { program: options.reader, directory: options.staging_dir.clone() },
+                options.system_disk.clone(),
+            ),
             runners: Runners::default(),
             resumable: Sessions::default(),
-            requests: places(options.requests_max),
-            watches: places(options.watches_max),
-            uploads: places(options.uploads_max),
-            consoles: places(options.consoles_max),
+            requests: Arc::new(Semaphore::new(options.requests_max)),
+            callers: Slots::new((options.requests_max * 3).div_ceil(4)),
+            watches: Slots::new(options.watches_max),
+            uploads: Slots::new(options.uploads_max),
+            consoles: Slots::new(options.consoles_max),
+            arriving: Slots::unlimited(),
             options,
         }
     }

@@ -2,74 +2,89 @@
 //!
 //! # Guarantees
 //! - Each file is on an encrypted [temporary disk](scp_host::fscrypt), which ends with its request, also in a crash.
-//! - Their number and size, the number of readers and a reader's time are bounded, and [`RESERVE_BYTES`] of the disk stay free.
+//! - Their number and size, the number of readers and a reader's time are bounded, and shared fairly between projects.
 
 use std::{fs::File, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use scp_model::{NodeId, ProjectId, Rejection, explain::Obstacle, image::Visibility};
+use scp_host::space::{Arrival, SystemDisk};
+use scp_model::{ImageId, NodeId, ProjectId, Rejection, explain::Obstacle, image::Visibility};
 use scp_package::Limits;
 use scp_state::{State, feasibility};
 use serde::de::DeserializeOwned;
-use tokio::{
-    io::AsyncWriteExt,
-    sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, task::spawn_blocking, time::timeout};
 
 use super::{
     errors::internal,
     problem::{Code, shown},
     reader::{Failure, Files, Reader, jobs::Job},
 };
-use crate::v1::Problem;
+use crate::{
+    slots::{Holder, Slot, Slots},
+    v1::Problem,
+};
 
-/// Total space for all archives, including those still arriving. Each counts as at least [`SMALLEST_MIB`].
-const ROOM_MIB: usize = 4096;
+/// Total space for the archives of one project, including those still arriving. Each counts as at least [`SMALLEST_MIB`].
+const ROOM_MIB: usize = 3072;
 const SMALLEST_MIB: u64 = 32;
-/// Maximum concurrent package readers. Each takes a core, and disk space for a few copies of the unpacked
+/// Maximum concurrent package readers of one project. Each takes a core, and disk space for a few copies of the unpacked
 /// package.
 const READERS_MAX: usize = 2;
 /// Maximum number of temporary copies of packages. Each package reader can have three: unpacked, repacked as
 /// a WAR, and compressed.
 const COPIES: u64 = 3 * READERS_MAX as u64;
-/// Disk space left free for the Raft log and the workloads.
-const RESERVE_BYTES: u64 = 512 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Staging {
     pub(crate) reader: Reader,
-    room: Arc<Semaphore>,
-    readers: Arc<Semaphore>,
+    disk: Arc<SystemDisk>,
+    room: Slots,
+    readers: Slots,
+}
+
+/// The space that is reserved for an archive's temporary copy.
+pub(crate) struct Reserved {
+    _room: Slot,
+    _disk: Arc<Arrival>,
 }
 
 impl Staging {
-    pub(crate) fn new(reader: Reader) -> Self {
-        let (room, readers) = (Arc::new(Semaphore::new(ROOM_MIB)), Arc::new(Semaphore::new(READERS_MAX)));
-        Self { reader, room, readers }
+    pub(crate) fn new(reader: Reader, disk: Arc<SystemDisk>) -> Self {
+        Self { reader, disk, room: Slots::new(ROOM_MIB), readers: Slots::new(READERS_MAX) }
     }
 
-    pub(crate) async fn spare_bytes(&self) -> Result<u64, Problem> {
-        let directory = self.reader.directory.clone();
-        let disk = spawn_blocking(move || rustix::fs::statvfs(&directory)).await;
-        let disk =
-            disk.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error.into()))?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVE_BYTES))
+    /// How much more a project may write to this node's system disk.
+    pub(crate) async fn spare_bytes(&self, project: Option<ProjectId>) -> Result<u64, Problem> {
+        let disk = self.disk.clone();
+        let room = spawn_blocking(move || disk.room_bytes(project)).await;
+        room.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
     }
 
-    /// Writes an upload of this length to a file. The permit represents its reserved space.
-    pub(crate) async fn receive(
-        &self,
-        length: u64,
-        body: impl Stream<Item = io::Result<Bytes>>,
-    ) -> Result<(File, OwnedSemaphorePermit), Problem> {
-        let mib = u32::try_from(length.div_ceil(1 << 20).max(SMALLEST_MIB)).unwrap_or(u32::MAX);
-        let room = self.room.clone().try_acquire_many_owned(mib).map_err(|_| busy())?;
-        if self.spare_bytes().await? < length.saturating_mul(COPIES + 1) {
+    async fn reserve(&self, project: ProjectId, length: u64) -> Result<Reserved, Problem> {
+        let mut room = self.room.empty(Holder::Project(project));
+        if !room.try_grow(length.div_ceil(1 << 20).max(SMALLEST_MIB)) {
+            return Err(busy());
+        }
+        if self.spare_bytes(Some(project)).await? < length.saturating_mul(COPIES + 1) {
             return Err(disk_full());
         }
+
+        let arrival = self.disk.charge(ImageId(uuid::Uuid::new_v4()), project);
+        let counted = spawn_blocking(move || arrival.grow(length).map(|()| arrival)).await;
+        let arrival =
+            counted.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))?;
+        Ok(Reserved { _room: room, _disk: arrival })
+    }
+
+    /// Writes an upload of this length to a file.
+    pub(crate) async fn receive(
+        &self,
+        project: ProjectId,
+        length: u64,
+        body: impl Stream<Item = io::Result<Bytes>>,
+    ) -> Result<(File, Reserved), Problem> {
+        let room = self.reserve(project, length).await?;
         let (mut file, mut body) = (tokio::fs::File::from_std(self.new_file().await?), std::pin::pin!(body));
         while let Some(bytes) = body.next().await {
             let broken = |error| Problem::new(Code::BadContent, format!("the upload is incomplete: {error}"));
@@ -91,13 +106,14 @@ impl Staging {
     /// a file writes it to `output`.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
+        project: Option<ProjectId>,
         job: Job,
         input: Option<&File>,
         output: Option<&File>,
     ) -> Result<T, Problem> {
-        let _place = timeout(WAIT_MAX, self.readers.acquire()).await.map_err(|_| busy())?;
+        let _place = timeout(WAIT_MAX, self.readers.take(project.into())).await.map_err(|_| busy())?;
         let usual = Limits::default().bytes;
-        let bytes_max = usual.min(self.spare_bytes().await? / COPIES);
+        let bytes_max = usual.min(self.spare_bytes(project).await? / COPIES);
         let own =
             |file: Option<&File>| file.map(File::try_clone).transpose().map_err(|error| unwritten(&error));
         let files = Files { input: own(input)?, output: own(output)? };

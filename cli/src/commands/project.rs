@@ -56,6 +56,20 @@ pub enum Command {
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },
+    /// List the images, packages, builds and dumps that count against a project's disk quota, or delete one
+    ///
+    /// Example: scpctl project files library
+    ///
+    /// Deleting a package or a build also deletes the former releases that use it.
+    #[command(verbatim_doc_comment)]
+    Files {
+        /// Name or id of the project
+        #[arg(id = "project_name", value_name = "PROJECT")]
+        name: String,
+        /// Delete the file with this id; may be repeated
+        #[arg(long, value_name = "ID")]
+        delete: Vec<String>,
+    },
     /// Show where a project's data may be, or change it
     ///
     /// Examples:
@@ -188,6 +202,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             }
             app.out.data(&client.get_project(name).await?, show)
         }
+        Command::Files { name, delete } => files(app, name, delete).await,
         Command::Policy { name, rules } => data_rules::policy(app, name, rules).await,
         Command::Classify(args) => data_rules::classify(app, args).await,
         Command::Export(args) => exit::export::run(args, app).await,
@@ -196,6 +211,50 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Erasure(args) => super::erasure::show(app, args).await,
         Command::Delete { name, yes } => super::trash::delete_project(app, name, *yes).await,
     }
+}
+
+async fn files(app: &App, project: &str, delete: &[String]) -> Result<()> {
+    let client = app.client().await?;
+    let mut files = client.list_files(project).await?.items;
+    for id in delete {
+        match files.iter().find(|file| file.id == *id).map(|file| file.kind) {
+            Some(v1::StoredFileKind::Image | v1::StoredFileKind::Snapshot) => {
+                client.delete_image(id, None).await?
+            }
+            _ => client.delete_project_file(project, id).await?,
+        }
+        files = client.list_files(project).await?.items;
+    }
+
+    app.out.data(&files, |files| file_rows(files))?;
+    if files.iter().any(|file| !file.is_needed) {
+        app.out.talk(format!("To delete one: scpctl project files {project} --delete ID"));
+    }
+    Ok(())
+}
+
+fn file_rows(files: &[v1::StoredFile]) -> String {
+    let row = |file: &v1::StoredFile| {
+        let kind = match file.kind {
+            v1::StoredFileKind::Image => "image",
+            v1::StoredFileKind::Snapshot => "snapshot",
+            v1::StoredFileKind::DeletedImage => "deleted image",
+            v1::StoredFileKind::Package => "package",
+            v1::StoredFileKind::Build => "build",
+            v1::StoredFileKind::Transfer => "upload or dump",
+        };
+        let releases: Vec<String> = file.releases.iter().map(u64::to_string).collect();
+        let in_use = if file.is_needed { "yes" } else { "no" };
+        [
+            kind.into(),
+            file.name.clone(),
+            mib(file.size_mib),
+            releases.join(","),
+            in_use.into(),
+            file.id.clone(),
+        ]
+    };
+    table(["KIND", "NAME", "SIZE", "RELEASES", "IN USE", "ID"], files.iter().map(row))
 }
 
 /// Formats a quota for display.
@@ -237,6 +296,7 @@ fn show(it: &v1::Project) -> String {
         ("vCPUs", of(used.vcpus, it.quota.vcpus)),
         ("memory", size(used.memory_mib, it.quota.memory_mib)),
         ("disk", size(used.disk_mib, it.quota.disk_mib)),
+        ("files", format!("{} of that disk space", mib(it.usage.files_mib))),
         ("images", of(it.usage.images, it.quota.images)),
         ("keypairs", of(it.usage.keypairs, it.quota.keypairs)),
         ("networks", resources.join(", ")),

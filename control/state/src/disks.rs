@@ -122,13 +122,6 @@ impl State {
         self.rooms_on(node).map_or_else(|| self.free(node).disk_mib, |rooms| rooms.system_mib)
     }
 
-    /// The space on the system disk that volumes, databases and their backups can count on. Overcommit promises only a part
-    /// of each allocation.
-    pub fn promised_on_system(&self, node: &Node) -> u64 {
-        let allocated = self.offered_by_system(node).disk_mib.saturating_sub(self.free_on_system(node));
-        allocated.saturating_mul(100) / u64::from(self.overcommit.disk_percent)
-    }
-
     /// Free space on one disk of a node; `None` selects the system disk.
     pub(crate) fn free_on(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         let Some(id) = disk else { return self.free_on_system(node) };

@@ -65,6 +65,7 @@ mod visitors;
 use std::io;
 
 pub use driver::Instances;
+pub use filesystem::growth::{AppDisk, Ballast};
 pub use job::LoginSearch;
 pub use layout::{City, Config, Inputs, Limits, LocalShare};
 pub use roots::{RootBuild, can_build_roots};

@@ -147,14 +147,14 @@ impl SystemDisk {
 }
 
 impl Arrival {
-    /// How much more may be written for this file, with all its copies. This blocks.
-    pub fn room_bytes(&self) -> io::Result<u64> {
-        self.disk.room_bytes(self.project)
+    /// Forgets what was counted, because it was only the source from which the file is made.
+    pub fn restart(&self) {
+        self.data_bytes.store(0, Relaxed);
     }
 
-    /// Counts data that is about to be stored, or fails with [`io::ErrorKind::QuotaExceeded`]. This blocks.
+    /// Counts more of the file's data, or fails with [`io::ErrorKind::QuotaExceeded`]. This blocks.
     pub fn grow(&self, bytes: u64) -> io::Result<()> {
-        if bytes > 0 && self.room_bytes()? < bytes * COPIES {
+        if bytes > 0 && self.disk.room_bytes(self.project)? < bytes * COPIES {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
         self.data_bytes.fetch_add(bytes, Relaxed);

@@ -37,7 +37,7 @@ impl Report {
     /// Adds a finding. Duplicates only increase a count, except for blockers, which are listed once per source line.
     fn add(&mut self, severity: Severity, place: &Place, message: &str, remedy: &str) {
         let separator = if place.key.is_empty() { "" } else { ": " };
-        let message = format!("{}{separator}{message:.600}", place.key);
+        let message = format!("{:.200}{separator}{message:.600}", place.key);
         let line = Some(place.line);
         let is_same =
             |it: &Observation| it.message == message && (severity != Severity::Blocker || it.line == line);

@@ -137,9 +137,15 @@ impl Reader<'_> {
     /// variables, then in `stated`, then in `all`.
     pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, all: &mut Variables) {
         let (mut rest, mut place) = (text, Place { file: file.into(), line: 1, key: "".into() });
+        let mut later_lines = text;
         while !rest.is_empty() {
-            let (line, mut next) = rest.split_once('\n').unwrap_or((rest, ""));
-            if !line.trim().is_empty() && !line.trim_start().starts_with('#') {
+            // A line can have many quoted values, so its end is searched only once.
+            if rest.len() <= later_lines.len() {
+                later_lines = rest.split_once('\n').map_or("", |(_, later)| later);
+            }
+            let line = &rest[..rest.len() - later_lines.len()];
+            let mut next = later_lines;
+            if !line.trim_start().is_empty() && !line.trim_start().starts_with('#') {
                 let end = line.find(['=', ':']);
                 let name = line[..end.unwrap_or(line.len())].trim();
                 let name = name.strip_prefix("export ").unwrap_or(name).trim();

@@ -99,7 +99,10 @@ fn expand(
 
 /// The value of the `${NAME}` or `${NAME:-default}` at the start of a text, and its length there.
 fn reference<'a>(text: &'a str, known: &'a BTreeMap<String, String>) -> Option<(&'a str, usize)> {
-    let (inside, _) = text[2..].split_once('}')?;
+    // Stop at the next `${`, or each one without a closing brace would search all the rest.
+    let rest = &text[2..];
+    let end = (0..rest.len()).find(|at| matches!(rest.as_bytes()[*at..], [b'}', ..] | [b'$', b'{', ..]))?;
+    let inside = rest[..=end].strip_suffix('}')?;
     let value = match inside.split_once(":-") {
         Some((name, default)) => known.get(name).filter(|it| !it.is_empty()).map_or(default, String::as_str),
         None => known.get(inside)?,

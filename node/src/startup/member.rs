@@ -63,6 +63,7 @@ use crate::{
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
     workloads::{
         image_encryption::{self, ImageEncryption},
+        system_disk::DiskAccounts,
         volume_checks::ImageRepair,
     },
 };
@@ -141,7 +142,7 @@ impl Member {
             http_client: Some(scp_host::outbound::http_client),
             jobs: start_jobs(&start, &core, &backups).await,
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
-            ..directories(&start.config.data_dir)
+            ..directories(&start)
         };
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
         core.open_to_clients(Native::new(cluster.clone()));
@@ -314,6 +315,8 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
+    let accounts = DiskAccounts::new(proposer.me(), proposer.published.clone(), data_dir.clone());
+    start.server.images.disk().follow(Arc::new(accounts));
     core.start_service(Shredding::new(data_dir, &start.server));
     if let Some(encryption) = ImageEncryption::new(proposer.clone(), &start.server) {
         core.start_service(encryption);
@@ -424,8 +427,10 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     }
 }
 
-fn directories(data_dir: &Path) -> Options {
+fn directories(start: &Start) -> Options {
+    let data_dir = &start.config.data_dir;
     Options {
+        system_disk: start.server.images.disk().clone(),
         staging_dir: data_dir.to_owned(),
         logouts_dir: Some(data_dir.join("logouts")),
         ..Options::default()

@@ -17,6 +17,7 @@ pub mod reboot;
 pub mod scrub;
 pub mod shutdown;
 pub(crate) mod snapshots;
+pub(crate) mod system_disk;
 pub(crate) mod upgrade;
 pub mod vm_capture;
 pub mod volume_backups;

@@ -81,6 +81,11 @@ impl Client {
         self.get(&["v1", "projects", project, "files"]).await
     }
 
+    /// Deletes a package, the result of a build, an upload or a dump, and the former releases that use it.
+    pub async fn delete_project_file(&self, project: &str, id: &str) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", "projects", project, "files", id])).await.map(drop)
+    }
+
     pub async fn delete_file(&self, id: &str) -> Result<()> {
         self.bytes(Call::new(Method::DELETE, &["v1", "files", id])).await.map(drop)
     }

@@ -22,13 +22,11 @@ use scp_server::{
     Action, Scope,
     operations::Run,
     routes::image::{copy_keeps_policy, volume_may_be_here},
+    slots::Slot,
     upload::upload_place,
 };
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::data::{Data, NewImage, POLL_INTERVAL, Transfer, claim, read_image, register};
 use crate::{
@@ -170,7 +168,7 @@ impl VolumeCopy {
     }
 
     fn transfer(&self) -> Transfer {
-        Transfer::of_copy(self.image.id, self.claim.clone())
+        Transfer::of_copy(self.image.id, self.image.project, self.claim.clone())
     }
 }
 
@@ -183,14 +181,15 @@ fn complete(os: &Os, id: ImageId) -> Result<&Image> {
 pub(crate) struct Copying<'a> {
     copies: &'a [VolumeCopy],
     opened: Vec<(Transfer, Result<Data>)>,
-    _place: Option<OwnedSemaphorePermit>,
+    _place: Option<Slot>,
 }
 
 impl<'a> Copying<'a> {
     pub(crate) async fn begin(os: &mut Os, run: &Run, copies: &'a [VolumeCopy]) -> Result<Self> {
         // A resumed copy was already accepted, so do not refuse it for lack of an upload slot.
         let is_resumed = copies.iter().any(|it| it.is_resumed(run));
-        let place = if is_resumed { upload_place(os).ok() } else { Some(upload_place(os)?) };
+        let place = upload_place(os, copies.first().map(|copy| copy.image.project).into());
+        let place = if is_resumed { place.ok() } else { Some(place?) };
         let mut opened = Vec::new();
         for copy in copies {
             let data = match copy.layout {

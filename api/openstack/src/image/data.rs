@@ -29,7 +29,7 @@ use scp_server::{
     Action, Scope,
     errors::internal,
     routes::image::{About, action_for, may_be_here},
-    upload::receive_within,
+    upload::{Format, NewFile, receive_within, store},
 };
 use scp_state::{NameScope, limits::MESSAGE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
@@ -119,6 +119,9 @@ struct Hashes {
 /// Stores an image's data on this node, after the image has been reserved for the upload or copy.
 pub(super) struct Transfer {
     id: ImageId,
+    project: ProjectId,
+    /// The size that the client has announced, or 0.
+    expected_bytes: u64,
     claim: Pending,
     /// The hashes of an upload; `None` for a copy of a volume. An upload can be repeated after a failure, but
     /// a copy cannot.
@@ -128,8 +131,8 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    pub(super) fn of_copy(id: ImageId, claim: Pending) -> Self {
-        Self { id, claim, hashes: None, is_converted: false }
+    pub(super) fn of_copy(id: ImageId, project: ProjectId, claim: Pending) -> Self {
+        Self { id, project, expected_bytes: 0, claim, hashes: None, is_converted: false }
     }
 
     pub(super) async fn run(self, mut os: Os, data: Result<Data>) -> Result<()> {
@@ -147,12 +150,13 @@ impl Transfer {
     async fn store(&self, os: &mut Os, data: Data) -> Result<()> {
         let (id, cluster) = (self.id, os.server.shared.cluster.clone());
         let bytes = os.permit.clone().guard(data.bytes);
-        let taking = match data.format {
-            ImageFormat::Raw => cluster.take_disk(id, bytes),
-            ImageFormat::Qcow2 | ImageFormat::Iso => cluster.take_image(id, bytes),
+        let format = match data.format {
+            ImageFormat::Raw => Format::Raw,
+            ImageFormat::Qcow2 | ImageFormat::Iso => Format::Detected,
         };
+        let file = NewFile { id, project: self.project, format, expected_bytes: self.expected_bytes };
         let content = tokio::select! {
-            content = taking => content.map_err(Problem::from)?,
+            content = store(os, file, bytes) => content?,
             () = deleted(os, id) => return Err(Fault::new(410, "The image was deleted while its data arrived.")),
         };
         let firmware =
@@ -207,14 +211,23 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
     })?;
     let Image { id, project, name, visibility, .. } = image;
     may_be_here(&os, &About { id, project, name, visibility })?;
-    let length = announced_size(&headers)?.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
-    let (place, bytes) = receive_within(&os, request, length)?;
+    let announced = announced_size(&headers)?;
+    let length = announced.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
+    let (place, bytes) = receive_within(&os, Some(project).into(), request, length)?;
     let bytes = declared.check(bytes).await?;
     let (format, is_converted) = (declared.stored, declared.is_converted);
 
     let hashes =
         Arc::new(Mutex::new(Hashes { md5: Md5::new(), sha512: digest::Context::new(&digest::SHA512) }));
-    let transfer = Transfer { id, claim: claim(&os), hashes: Some(hashes.clone()), is_converted };
+    let expected_bytes = announced.unwrap_or(0).min(IMAGE_BYTES_MAX);
+    let transfer = Transfer {
+        id,
+        project,
+        expected_bytes,
+        claim: claim(&os),
+        hashes: Some(hashes.clone()),
+        is_converted,
+    };
     let bytes = Box::pin(bytes.inspect_ok(move |bytes| {
         let mut hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
         hashes.md5.update(bytes);

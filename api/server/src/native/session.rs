@@ -39,14 +39,14 @@ const HELLO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 pub struct Native {
     cluster: Arc<dyn Cluster>,
     /// Limits the number of subscriptions.
-    places: Arc<Semaphore>,
+    places: crate::slots::Slots,
 }
 
 type Outcome = Result<Said, Failure>;
 
 impl Native {
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
-        Self { cluster, places: Arc::new(Semaphore::new(watch::NODE_SUBSCRIPTIONS_MAX)) }
+        Self { cluster, places: crate::slots::Slots::new(watch::NODE_SUBSCRIPTIONS_MAX) }
     }
 
     /// Serves one stream until it ends.

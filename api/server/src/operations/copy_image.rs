@@ -20,6 +20,7 @@ use crate::{
     },
     authorize::Scope,
     call::Call,
+    upload::{Format, NewFile, store},
     v1::Problem,
 };
 
@@ -85,7 +86,8 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
     }
     let take = async |(length, bytes)| {
         run.expect_bytes(length);
-        call.cluster().take_disk(id, run.counted(bytes)).await
+        store(call, NewFile { id, project, format: Format::Raw, expected_bytes: length }, run.counted(bytes))
+            .await
     };
     let mut origin = None;
     let content = match &work.source {

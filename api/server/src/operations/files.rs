@@ -12,6 +12,7 @@ use data_encoding::BASE64;
 use futures::{StreamExt, stream};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
 use scp_cluster::{ByteStream, Consistency, chunks};
+use scp_host::space;
 use scp_model::{
     Actor, Command, ImageId, Kind, Name, ProjectId, Subject,
     command::CreateArchive,
@@ -25,16 +26,20 @@ use tokio::{
 };
 use tokio_util::io::StreamReader;
 
-use crate::{Code, call::Call, v1::Problem};
+use crate::{
+    Code,
+    call::Call,
+    upload::{self, Format, NewFile},
+    v1::Problem,
+};
 
 /// The name given to the hidden image that holds an operation's file.
 pub(crate) const NAME: &str = "operation-file";
+/// The same for an archive that waits for its deployment.
+pub(crate) const STAGED_NAME: &str = "staged-package";
 const HEADER_BYTES: usize = 128;
 const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
 const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
-/// Free space needed, as a multiple of the file's size. A node stores the file twice, as chunks and in one
-/// piece, and as much again must stay free.
-const FREE_FACTOR: u64 = 4;
 /// How long to wait for the scheduler to assign a replica of a file. It does so within this time if any node can take one.
 const ASSIGNED_WITHIN: Duration = Duration::from_secs(3);
 /// The slowest replication rate allowed for. The timeout is the time to copy the file at this rate, plus
@@ -60,15 +65,6 @@ fn owner(call: &Call) -> Aad<[u8; 16]> {
     })
 }
 
-/// The size of the largest file that this node can store now.
-pub(super) async fn room_bytes(call: &Call) -> Result<u64, Problem> {
-    Ok(call.server.shared.staging.spare_bytes().await?.min(IMAGE_BYTES_MAX) / FREE_FACTOR)
-}
-
-pub(super) fn too_large(room_bytes: u64) -> String {
-    format!("the server's system disk has room for a dump of only {}", scp_workflow::text::bytes(room_bytes))
-}
-
 /// Fails with [`Code::NoRoom`] if the city cannot store a file of `size_bytes` for an operation. `scpctl`
 /// then runs the operation's steps on the client instead.
 pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -> Result<(), Problem> {
@@ -80,9 +76,13 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
     if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |it| it.missing_package()) {
         return refused(format!("the server lacks the Debian package {package}"));
     }
-    let room = room_bytes(call).await?;
+    if let Err(over_quota) = state.may_store(project, size_bytes) {
+        return refused(over_quota.to_string());
+    }
+    let room = shared.staging.spare_bytes(Some(project)).await?.min(IMAGE_BYTES_MAX) / space::COPIES;
     if size_bytes > room {
-        return refused(too_large(room));
+        let room = scp_workflow::text::bytes(room);
+        return refused(format!("the server's system disk has room for a dump of only {room}"));
     }
     let mut holders =
         state.nodes.values().filter(|it| ban_of_new_image(state, project, Visibility::Private, it).is_none());
@@ -105,6 +105,7 @@ pub(crate) async fn store(
     id: ImageId,
     project: ProjectId,
     name: &str,
+    expected_bytes: u64,
     bytes: ByteStream,
 ) -> Result<Command, Problem> {
     let (cluster, key, owner) = (call.cluster(), rand::random::<[u8; 32]>(), owner(call));
@@ -123,7 +124,9 @@ pub(crate) async fn store(
             io::Result::Ok(Some((Bytes::from(chunk), (reader, number + 1))))
         }
     });
-    let (content, held_by) = (cluster.take_disk(id, Box::pin(encrypted)).await?, cluster.node());
+    let file = NewFile { id, project, format: Format::Raw, expected_bytes };
+    let content = upload::store(call, file, Box::pin(encrypted)).await?;
+    let held_by = cluster.node();
     let (name, visibility) = (Name::new(name).expect("it is a name"), Visibility::Private);
     Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
 }

@@ -75,6 +75,15 @@ fn failed(error: impl ToString) -> Error {
         .remedy("repeat the command. An import or export of a dump also works with --direct")
 }
 
+fn lacks_room(problem: &Problem) -> bool {
+    [Code::DiskFull, Code::QuotaExceeded].iter().any(|code| problem.code == code.text())
+}
+
+/// On this error `scpctl` streams the dump itself, so a project can always export its data.
+fn no_room(problem: Problem) -> Error {
+    Problem::new(Code::NoRoom, problem.detail).remedy("Repeat the export with --direct.").into()
+}
+
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     // Skip the job if an earlier attempt has already stored its output. An operation writes at most one file.
     if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| !job.has_input()) {
@@ -89,20 +98,22 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
 }
 
 /// Unpacks a tar archive into a share while it is uploaded, so that no server stores the archive.
-pub(crate) async fn unpack(call: Call, share: ResourceId, length: u64, archive: ByteStream) -> Result<()> {
+pub(crate) async fn unpack(
+    call: Call,
+    project: Option<ProjectId>,
+    share: ResourceId,
+    length: u64,
+    archive: ByteStream,
+) -> Result<()> {
     let (job, input) =
         (Job::UnpackShare(share.to_string()), Input::Uploaded(length, Mutex::new(Some(archive))));
-    execute(&Run::unrecorded(call), None, job, Some(input)).await.map(drop)
+    execute(&Run::unrecorded(call), project, job, Some(input)).await.map(drop)
 }
 
 /// Runs a job. Its output is stored in `project`.
 async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<Input>) -> Result<Outcome> {
     let (shared, mut call) = (&run.call.server.shared, run.step());
-    let queued = (shared.runners.jobs.available_permits() == 0)
-        .then(|| "other imports and exports on its server".into());
-    run.live.send_modify(|it| it.report.waiting_for = queued);
-    let _place = shared.runners.jobs.acquire().await;
-    run.live.send_modify(|it| it.report.waiting_for = None);
+    let _slot = run.queue(&shared.runners.jobs, project, "other imports and exports on its server").await?;
     call.renew(Consistency::Stale).await?;
     let database = match job.login() {
         Some(login) => {
@@ -131,7 +142,8 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
             Err(failed("it wrote no file"))
         };
     };
-    persist(&run.live, || async { served.call.clone().commit(command.clone()).await }).await?;
+    let committed = persist(&run.live, || async { served.call.clone().commit(command.clone()).await }).await;
+    committed.map_err(|problem| if lacks_room(&problem) { no_room(problem) } else { problem.into() })?;
     files::await_replica(&served.call, *id).await;
     Ok(Outcome { file: Some(id.to_string()), ..outcome })
 }
@@ -229,27 +241,15 @@ impl Served<'_> {
     async fn store_output(&self, connection: Connection) -> Result<()> {
         let (id, live) = (self.run.image_id(), self.run.live.clone());
         let project = self.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
-        let room = files::room_bytes(&self.call).await?;
-        let count = move |chunk: bytes::Bytes| {
-            live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
-            let fits = live.borrow().progress.done_bytes <= room;
-            std::future::ready(if fits { Ok(chunk) } else { Err(io::ErrorKind::StorageFull.into()) })
-        };
-        let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).and_then(count));
-        let stored = files::store(
-            &self.call,
-            id,
-            project.ok_or_else(|| failed("it has no output"))?,
-            files::NAME,
-            bytes,
-        )
-        .await;
-        let written = self.run.live.borrow().progress.done_bytes;
-        if written > room || stored.as_ref().is_err_and(|it| it.code == Code::DiskFull.text()) {
-            let full = Problem::new(Code::NoRoom, files::too_large(written.min(room)));
-            return Err(full.remedy("Repeat the export with --direct.").into());
-        }
-        let _ = self.stored.set(stored.map_err(failed)?);
+        let project = project.ok_or_else(|| failed("it has no output"))?;
+        let count =
+            move |chunk: &bytes::Bytes| live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
+        let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).inspect_ok(count));
+
+        let stored = files::store(&self.call, id, project, files::NAME, 0, bytes).await;
+        let stored =
+            stored.map_err(|problem| if lacks_room(&problem) { no_room(problem) } else { failed(problem) });
+        let _ = self.stored.set(stored?);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ pub(crate) mod job;
 pub(crate) mod point_in_time;
 mod project;
 mod pull;
+mod queue;
 mod restart;
 pub mod restore;
 pub mod restore_database;
@@ -100,7 +101,7 @@ pub async fn perform(
     prefer: Prefer,
 ) -> Result<Option<Response>, Problem> {
     if call.state.level < Level::FOURTH {
-        let (_place, mut run) = (upload_place(call)?, Run::unrecorded(call.clone()));
+        let (_place, mut run) = (upload_place(call, work.project().into())?, Run::unrecorded(call.clone()));
         let outcome = execute(&mut run, &work).await;
         run.undo_unrecorded().await;
         call.state = run.call.cluster().read(Consistency::Stale).await?.state;

@@ -24,6 +24,7 @@ use crate::{
     cities::{asked_by, refusal, treaty_in_force},
     operations::Run,
     problem::Code,
+    upload::{Format, NewFile, store},
     v1::{self, Problem},
 };
 
@@ -77,12 +78,14 @@ pub(crate) async fn take(
     }
     run.expect_bytes(about.size_bytes);
     let bytes = run.counted(Box::pin(source.contents(wanted)));
-    let content = match about.format {
+    let format = match about.format {
         // Do not detect the format of a raw image: it may be a copy of a disk, whose guest can write any
         // header.
-        v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,
-        v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => call.cluster().take_image(image, bytes).await?,
+        v1::ImageFormat::Raw if !about.is_iso => Format::Raw,
+        v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => Format::Detected,
     };
+    let content =
+        store(call, NewFile { id: image, project, format, expected_bytes: about.size_bytes }, bytes).await?;
     if content.digest.to_string() != about.digest {
         return Err(broken("the bytes are not those of the image"));
     }

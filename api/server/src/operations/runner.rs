@@ -21,10 +21,7 @@ use scp_model::{
 };
 use scp_state::{State, limits::OPERATION_ERROR_BYTES_MAX};
 use serde_json::json;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::sleep,
-};
+use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -38,6 +35,7 @@ use crate::{
     call::Call,
     errors::internal,
     revocation::Expiry,
+    slots::Slots,
     v1::{OperationReport, Problem},
 };
 
@@ -55,15 +53,15 @@ pub(super) const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
 /// A runner without progress still reports once in this many intervals, so that the scheduler does not
 /// replace it.
 const SILENT_INTERVALS_MAX: u64 = 6;
-/// Maximum number of concurrent operations, because each writes to the system disk as fast as it can. Further
-/// ones wait.
+/// Maximum number of a project's concurrent operations, because each writes to the system disk as fast as it can. Further
+/// ones [wait or move](super::queue).
 const CONCURRENT_MAX: usize = 8;
 
 pub(crate) struct Runners {
-    places: Semaphore,
+    places: Slots,
     /// A separate concurrency limit for sandboxed jobs, such as dumps, which can wait for a lock for hours
     /// and must not delay snapshots.
-    pub(super) jobs: Semaphore,
+    pub(super) jobs: Slots,
     tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
     stop: CancellationToken,
 }
@@ -71,8 +69,8 @@ pub(crate) struct Runners {
 impl Default for Runners {
     fn default() -> Self {
         Self {
-            places: Semaphore::new(CONCURRENT_MAX),
-            jobs: Semaphore::new(CONCURRENT_MAX),
+            places: Slots::new(CONCURRENT_MAX),
+            jobs: Slots::new(CONCURRENT_MAX),
             tasks: Mutex::default(),
             stop: CancellationToken::new(),
         }
@@ -247,8 +245,13 @@ impl Runner {
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
             // A workflow mostly waits, so it does not count against the concurrency limit.
-            let count = u32::from(!matches!(self.operation.work, Work::Workflow(_)));
-            let _place = self.server.shared.runners.places.acquire_many(count).await;
+            let _slot = match &self.operation.work {
+                Work::Workflow(_) => None,
+                copy @ (Work::CopyImage(_) | Work::SnapshotVm(_)) => {
+                    let slots = &self.server.shared.runners.places;
+                    Some(run.queue(slots, copy.project(), "other copies and snapshots on its server").await?)
+                }
+            };
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;
             super::execute(&mut run, &self.operation.work).await
         };

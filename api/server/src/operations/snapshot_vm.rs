@@ -24,6 +24,7 @@ use crate::{
         image::{About, copy_keeps_policy, worth_sending},
         may_snapshot,
     },
+    upload::{Format, NewFile, store},
     v1::Problem,
 };
 
@@ -61,9 +62,10 @@ pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
     };
     run.expect_bytes(disks.iter().map(|disk| disk.size_bytes).sum());
     let (cluster, mut images) = (run.call.server.shared.cluster.clone(), BTreeMap::new());
-    for Disk { source, image, contents, .. } in disks {
+    for Disk { source, image, contents, size_bytes } in disks {
         let id = image.id;
-        let content = cluster.take_disk(id, run.counted(contents.await?)).await?;
+        let file = NewFile { id, project: work.project, format: Format::Raw, expected_bytes: size_bytes };
+        let content = store(&run.call, file, run.counted(contents.await?)).await?;
         let firmware = cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default();
         let create = CreateImage { firmware, ..image.create(content, cluster.node()) };
         run.create_image(create).await?;

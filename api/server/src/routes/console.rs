@@ -26,7 +26,6 @@ use scp_model::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
-    sync::OwnedSemaphorePermit,
     time::{sleep, timeout},
 };
 
@@ -122,7 +121,7 @@ pub(crate) async fn connect(
 /// An authorised WebSocket request, with its slot in the limit on open WebSockets.
 pub(crate) struct Admitted {
     upgrade: WebSocketUpgrade,
-    place: OwnedSemaphorePermit,
+    place: crate::slots::Slot,
 }
 
 /// Refuses callers who may not access the inside of the VM.
@@ -168,9 +167,9 @@ pub(crate) fn place(
         Problem::new(Code::MalformedRequest, format!("this is a WebSocket: {}", rejection.body_text()))
             .remedy("Open it with a WebSocket client, or scpctl vm console VM.")
     })?;
-    let place = call.server.shared.consoles.clone().try_acquire_owned();
+    let place = call.server.shared.consoles.try_take((&call.identity).into());
     let place =
-        place.map_err(|_| Problem::new(Code::Overloaded, "too many consoles are open on this node"))?;
+        place.ok_or_else(|| Problem::new(Code::Overloaded, "too many consoles are open on this node"))?;
     Ok(Admitted { upgrade, place })
 }
 

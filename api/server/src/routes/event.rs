@@ -21,7 +21,7 @@ use scp_cluster::{Consistency, Snapshot};
 use scp_model::{Event, ProjectId};
 use scp_state::State;
 use tokio::{
-    sync::{OwnedSemaphorePermit, watch},
+    sync::watch,
     time::{Instant, timeout_at},
 };
 
@@ -115,8 +115,8 @@ pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<
         call.may(Action::ProjectRead, Scope::Project(project))?;
     }
     let after = last_event_id(&headers)?.or(query.after);
-    let place = call.server.shared.watches.clone().try_acquire_owned();
-    let place = place.map_err(|_| {
+    let place = call.server.shared.watches.try_take((&call.identity).into());
+    let place = place.ok_or_else(|| {
         Problem::new(Code::Overloaded, "too many watches are open on this node").remedy("Ask another node.")
     })?;
     let applied = call.server.shared.cluster.applied();
@@ -169,7 +169,7 @@ struct Watcher {
     next: u64,
     /// When the next message is due. Without an event, a keepalive is sent.
     silent_until: Instant,
-    _place: OwnedSemaphorePermit,
+    _place: crate::slots::Slot,
 }
 
 impl Watcher {

@@ -1,4 +1,4 @@
-//! Routes for the [files](crate::operations::files) that operations read and write.
+//! Routes for the [files](crate::operations::files) that operations read and write, and for all that count against a disk quota.
 
 use axum::extract::{Path, Request};
 use scp_model::{
@@ -10,7 +10,7 @@ use scp_model::{
 
 use crate::{
     Code,
-    authorize::{Action, Scope},
+    authorize::{Action, Identity, Scope},
     body::Params,
     call::{Answer, Call},
     operations::files,
@@ -39,9 +39,14 @@ pub(crate) async fn upload_file(
     let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
     if !call.state.compute.images.contains_key(&id) {
         staging::may_be_on(&call.state, call.cluster().node(), project, "dump")?;
-        files::has_room(&call, project, content_length(&request)?).await?;
-        let (_place, body) = receive(&call, request)?;
-        let record = files::store(&call, id, project, files::NAME, body).await?;
+        let length = content_length(&request)?;
+        call.state
+            .may_store(project, length)
+            .map_err(|rejection| call.refused(None, Some(project), rejection))?;
+        files::has_room(&call, project, length).await?;
+
+        let (_place, body) = receive(&call, Some(project).into(), request)?;
+        let record = files::store(&call, id, project, files::NAME, length, body).await?;
         call.commit(record).await?;
     }
     let file = call.state.compute.images.get(&id).filter(|it| it.is_archive && it.project == project);
@@ -95,6 +100,52 @@ pub(crate) async fn download_file(
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_file(mut call: Call, Path(id): Path<String>) -> Answer {
     let id = find(&call, &id)?.1.id;
+    call.commit(Command::DeleteArchive(DeleteArchive { id })).await?;
+    call.no_content()
+}
+
+/// The files that count against a project's disk quota: images, snapshots, packages, results of builds, uploads and dumps.
+#[utoipa::path(get, path = "/v1/projects/{project}/files", tag = "tenancy",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::StoredFiles),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_files(call: Call, Path(project): Path<String>) -> Answer {
+    let project = call.find_project(&project)?.id;
+    call.may(Action::ResourceRead, Scope::Project(project))?;
+    call.ok(&v1::StoredFiles { items: view::files::of_project(&call.state, project) })
+}
+
+/// Delete a package, the result of a build, an upload or a dump. The former releases that use it are deleted too. Only a manager
+/// deletes another user's upload or dump.
+#[utoipa::path(delete, path = "/v1/projects/{project}/files/{id}", tag = "tenancy",
+    params(("project", description = "id, name or department/name"), ("id", description = "from the project's files")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_project_file(
+    mut call: Call,
+    Path((project, id)): Path<(String, String)>,
+) -> Answer {
+    let project = call.find_project(&project)?;
+    let scope = Scope::Project(project.id);
+    call.may(Action::ResourceManage, scope)?;
+
+    let list = format!("scpctl project files {}", project.name);
+    let archive = call.state.files_of(project.id).find(|file| file.is_archive && file.id.to_string() == id);
+    let archive =
+        archive.ok_or_else(|| Problem::not_found("file", &id).remedy(format!("See them: {list}")))?;
+    let shown = view::files::of_project(&call.state, project.id).into_iter().find(|file| file.id == id);
+    if shown.as_ref().is_some_and(|file| file.is_needed) {
+        return Err(Problem::new(Code::InUse, "a current release or a running operation needs this file")
+            .remedy(format!("See them: {list}")));
+    }
+    let is_own = matches!(&call.identity, Identity::User { id, .. } if archive.uploaded_by == Some(*id));
+    if !is_own && shown.is_some_and(|file| file.releases.is_empty()) {
+        call.may(Action::GrantManage, scope)?;
+    }
+
+    let id = archive.id;
     call.commit(Command::DeleteArchive(DeleteArchive { id })).await?;
     call.no_content()
 }

@@ -29,7 +29,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     operations::{self, Prefer},
     page::{ByProject, Filter},
-    upload::{content_length, receive},
+    upload::{Format, NewFile, content_length, receive, store},
     v1::{self, Problem},
     view,
 };
@@ -126,7 +126,7 @@ pub(crate) async fn upload(
     } else if is_copying {
         return Err(id_taken());
     } else {
-        let content = take_body(&call, id, request, about.checksum.as_deref()).await?;
+        let content = take_body(&call, id, project, request, about.checksum.as_deref()).await?;
         let (firmware, _) = firmware(asked, call.cluster().firmware(id).await, call.state.level);
         let image = CreateImage { firmware, ..command.create(content, call.cluster().node()) };
         call.commit(Command::CreateImage(Box::new(image))).await?;
@@ -175,6 +175,7 @@ fn parse_origin(text: &str) -> Result<Origin, Problem> {
 async fn take_body(
     call: &Call,
     id: ImageId,
+    project: scp_model::ProjectId,
     request: Request,
     checksum: Option<&str>,
 ) -> Result<ImageContent, Problem> {
@@ -182,7 +183,8 @@ async fn take_body(
     let mut check = digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|it| it.check());
     let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
     let found = differs.clone();
-    let (_place, body) = receive(call, request)?;
+    let file = NewFile { id, project, format: Format::Detected, expected_bytes: left };
+    let (_place, body) = receive(call, Some(project).into(), request)?;
     let body = body.map(move |piece| {
         let piece = piece?;
         left -= piece.len() as u64;
@@ -193,12 +195,10 @@ async fn take_body(
         }
         Ok(piece)
     });
-    call.cluster().take_image(id, Box::pin(body)).await.map_err(|error| {
-        match differs.load(Ordering::Relaxed) {
-            true => Problem::new(Code::BadContent, "the file does not match its checksum")
-                .remedy("Copy or export it again."),
-            false => error.into(),
-        }
+    store(call, file, Box::pin(body)).await.map_err(|error| match differs.load(Ordering::Relaxed) {
+        true => Problem::new(Code::BadContent, "the file does not match its checksum")
+            .remedy("Copy or export it again."),
+        false => error,
     })
 }
 

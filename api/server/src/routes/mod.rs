@@ -175,6 +175,8 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(project::show, project::delete, label::project))
         .routes(routes!(project::show_quota, project::set_quota))
         .routes(routes!(project::set_resource_quota))
+        .routes(routes!(file::list_files))
+        .routes(routes!(file::delete_project_file))
         .routes(routes!(user::list, user::create))
         .routes(routes!(user::show, user::update, user::delete))
         .routes(routes!(user::set_password))

@@ -254,8 +254,9 @@ pub(crate) async fn import_share_files(
         return Err(Problem::new(Code::WrongState, format!("{} is not being imported", share.name))
             .remedy("Mount the share, and copy the files there."));
     }
-    let (length, (_place, archive)) = (content_length(&request)?, receive(&call, request)?);
+    let length = content_length(&request)?;
+    let (_place, archive) = receive(&call, share.project.into(), request)?;
     call.look(Access::Content, subject).await?;
-    Box::pin(job::unpack(call.clone(), share.id, length, archive)).await?;
+    Box::pin(job::unpack(call.clone(), share.project, share.id, length, archive)).await?;
     call.ok(&v1::Reference { id: share.id.to_string(), name: share.name.to_string() })
 }

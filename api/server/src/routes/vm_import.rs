@@ -55,8 +55,12 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
     call.may(Action::VmManage, project.map_or(Scope::City, Scope::Project))?;
     let is_base64 = BASE64.decode(body.descriptor_base64.as_bytes()).is_ok();
     is_base64.then_some(()).ok_or_else(|| Problem::invalid_field("descriptor_base64", "is not base64"))?;
-    let read =
-        call.server.shared.staging.read::<v1::OvfContents>(Job::ReadDescriptor(body), None, None).await;
+    let read = call
+        .server
+        .shared
+        .staging
+        .read::<v1::OvfContents>(project, Job::ReadDescriptor(body), None, None)
+        .await;
     call.ok(&read.map_err(|problem| match problem.detail.ends_with(DIGEST_MISMATCH) {
         true => {
             problem.remedy("Copy or export it again. If you edited it, remove its line from the .mf file.")
@@ -113,7 +117,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
 /// Starts the import operation after waiting for a second replica of each image, if it gets one, so that the
 /// images survive the loss of a server. Returns `call` with a state that includes the operation.
 async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Call, Problem> {
-    let _place = upload_place(&call)?;
+    let _place = upload_place(&call, Some(project).into())?;
     let images: Vec<ImageId> = {
         let named = import.volumes.iter().map(|it| &it.order.image).chain([&import.vm.hardware.cdrom]);
         let found = named.flatten().filter_map(|text| call.state.find_image(project, text));

@@ -1,6 +1,7 @@
 //! Receives the files that clients upload: images, packages, dumps and staged archives.
 
 mod resume;
+mod store;
 
 use std::{io, ops::RangeInclusive, time::Duration};
 
@@ -12,10 +13,16 @@ use axum::{
 use futures::{Stream, StreamExt, stream};
 use scp_cluster::ByteStream;
 use scp_model::image::IMAGE_BYTES_MAX;
-use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use tokio::time::timeout;
 
 pub(crate) use self::resume::{Resumable, Sessions, resumable};
-use crate::{Code, call::Call, v1::Problem};
+pub use self::store::{Format, NewFile, store};
+use crate::{
+    Code,
+    call::Call,
+    slots::{Holder, Slot},
+    v1::Problem,
+};
 
 /// A resumable upload waits this long for its next byte: time to restart a router, or to carry a laptop to another room.
 const RESUMED_WITHIN: Duration = Duration::from_secs(900);
@@ -29,29 +36,31 @@ pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
         || *method == Method::POST && route == "/v1/packages"
 }
 
-/// Returns an upload's byte stream, and a permit that counts against the node's limit on concurrent uploads.
-pub(crate) fn receive(call: &Call, request: Request) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
+/// Returns an upload's byte stream, and its slot among the node's concurrent uploads.
+pub(crate) fn receive(call: &Call, holder: Holder, request: Request) -> Result<(Slot, ByteStream), Problem> {
     let length = content_length(&request)?;
-    receive_within(call, request, length..=length)
+    receive_within(call, holder, request, length..=length)
 }
 
 /// Receives an upload from a client that need not know the length.
 pub fn receive_within(
     call: &Call,
+    holder: Holder,
     request: Request,
     length: RangeInclusive<u64>,
-) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
+) -> Result<(Slot, ByteStream), Problem> {
     let idle = request
         .extensions()
         .get()
         .map_or(call.server.shared.options.idle_timeout, |Resumable| RESUMED_WITHIN);
-    Ok((upload_place(call)?, Box::pin(bounded(request.into_body(), length, idle))))
+    Ok((upload_place(call, holder)?, Box::pin(bounded(request.into_body(), length, idle))))
 }
 
-pub fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
-    call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
+pub fn upload_place(call: &Call, holder: Holder) -> Result<Slot, Problem> {
+    call.server.shared.uploads.try_take(holder).ok_or_else(|| {
         call.server.shared.resumable.evict();
         Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
+            .reason("each project has a share of a node's uploads")
             .remedy("Try again in a minute, or ask another node.")
     })
 }

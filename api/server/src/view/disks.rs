@@ -35,20 +35,27 @@ fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
+fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
     let nodes = state.nodes_up().filter_map(|node| {
         let percent = percent_full(seen.live.get(&node.id)?.disk_mib_free?, node.profile.capacity.disk_mib);
-        (percent >= NEARLY_FULL_PERCENT).then_some((&node.profile.name, percent))
+        (percent >= NEARLY_FULL_PERCENT).then_some((node, percent))
     });
     let nodes: Vec<_> = nodes.collect();
     let can_move = nodes.len() < state.nodes_up().count();
-    for (name, percent) in nodes.into_iter().take(WARNINGS_EACH) {
-        let remedy = match can_move {
+    for (node, percent) in nodes.into_iter().take(WARNINGS_EACH) {
+        let name = &node.profile.name;
+        let mut remedy = match can_move {
             true => format!(
                 "Free space outside /var/lib/scp, add a disk (scpctl storage add {name}), or move VMs: scpctl node drain {name}"
             ),
             false => format!("Free space outside /var/lib/scp, or add a disk: scpctl storage add {name}"),
         };
+        if seen.nodes_shown()
+            && matches!(seen.names, super::Names::Told)
+            && let Some(users) = super::files::largest_users(state, node.id)
+        {
+            remedy = format!("{users} {remedy}");
+        }
         let message = format!("the disk of {name} is {percent} % full; guests whose disks are there pause");
         if percent >= FULL_PERCENT {
             let added = out.add("disk_full", message, remedy).about(name);
@@ -57,6 +64,10 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
             out.add("disk_fills_up", format!("{message} when it is full"), remedy).about(name);
         }
     }
+}
+
+pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
+    system_disks(state, seen, out);
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     sans_and_exports(state, seen, out);

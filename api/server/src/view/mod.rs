@@ -22,6 +22,7 @@ pub(crate) mod encryption;
 pub(crate) mod erasure;
 mod event;
 mod federation;
+pub(crate) mod files;
 mod hardware;
 mod maintenance;
 mod node;

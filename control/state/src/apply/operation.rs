@@ -51,7 +51,8 @@ impl Effect for ChangeOperation {
                 let operation = state.operation_at(id, epoch)?;
                 // A runner hands a copy over only before it has read anything, so that is no attempt.
                 let has_only_waited = state.level >= Level::FIFTH
-                    && !matches!(change.actor, Actor::Leader(_))
+                    && change.actor == Actor::Leader(operation.runner)
+                    && operation.progress == progress
                     && !matches!(operation.work, Work::Workflow(_));
                 let attempts = operation.attempts.saturating_sub(has_only_waited.into());
                 Operation { runner, epoch: next, attempts, progress, ..operation }

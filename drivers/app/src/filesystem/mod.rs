@@ -10,6 +10,7 @@
 //! All of it is prepared before a process of this instance runs.
 
 mod disk;
+pub(crate) mod growth;
 pub(crate) mod kept_root;
 mod node;
 pub(crate) mod plain;

@@ -105,7 +105,7 @@ pub(super) fn code_dir_of(spec: &Spec) -> PathBuf {
     }
 }
 
-fn archives_dir(config: &Config) -> PathBuf {
+pub(super) fn archives_dir(config: &Config) -> PathBuf {
     config.run.join("archives")
 }
 
@@ -127,6 +127,11 @@ pub(crate) fn retain_archives(config: &Config, kept: &BTreeSet<Digest>) -> io::R
 /// The digest in the name of an unpacked copy.
 pub(super) fn digest_in(name: &str) -> Option<Digest> {
     name.split('.').next()?.parse().ok()
+}
+
+/// The application's first user id in the name of an unpacked copy.
+pub(super) fn first_id_in(name: &str) -> Option<u32> {
+    name.split(['.', '-']).nth(1)?.parse().ok()
 }
 
 fn is_unpacked(config: &Config, name: &str) -> bool {

@@ -30,6 +30,7 @@ use futures::{Stream, StreamExt, stream};
 use scp_host::{
     file::{ignore_missing, make_dir},
     fscrypt, lock,
+    space::Arrival,
 };
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
@@ -99,6 +100,7 @@ impl Converter {
         image: ImageId,
         source: Source,
         body: impl Stream<Item = io::Result<Bytes>> + Send,
+        arrival: &Arc<Arrival>,
     ) -> Result<(impl Stream<Item = io::Result<Bytes>> + Send + 'static, Arc<AtomicU8>), TakeError> {
         if let Some(missing) = ["qemu-img", "runc"].into_iter().find(|program| !installed(program)) {
             let why = format!("this server cannot convert a {}: {missing} is not installed", source.name());
@@ -110,7 +112,11 @@ impl Converter {
             Err(error) => Err(job.failed(&error)),
         };
         let job = tokio::task::spawn_blocking(create).await.expect("creating files does not panic")?;
-        let source_bytes = job.receive(body).await?;
+        let mut outgrown = Box::pin(outgrows(job.sandbox.data.clone(), arrival.clone()));
+        let source_bytes = tokio::select! {
+            received = job.receive(body) => received?,
+            error = &mut outgrown => return Err(job.failed(&error)),
+        };
         let percent = Arc::new(AtomicU8::new(0));
         {
             let mut percents = lock(&self.percents);
@@ -120,6 +126,7 @@ impl Converter {
         let limit = TIME_BASE + Duration::from_secs(source_bytes >> 20);
         tokio::select! {
             done = job.run(source_bytes, percent.clone()) => done?,
+            error = outgrown => return Err(job.failed(&error)),
             () = job.hangs() => return Err(interrupted(&format!("did nothing for {} s", IDLE_MAX.as_secs()))),
             () = tokio::time::sleep(limit) => return Err(interrupted(&format!("did not end in {} s", limit.as_secs()))),
         }
@@ -134,6 +141,25 @@ impl Converter {
         let (data, root) = (self.dir.join(&name), Root::of_node());
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
         Job { sandboxes: self.sandboxes.clone(), sandbox, source }
+    }
+}
+
+/// Counts the files of a conversion's disk, and returns when they no longer fit into their project's room.
+async fn outgrows(disk: PathBuf, arrival: Arc<Arrival>) -> io::Error {
+    const INTERVAL: Duration = Duration::from_millis(200);
+    let mut counted_bytes = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let disk = disk.clone();
+        let arrival = arrival.clone();
+        let count = move || {
+            let used_bytes = fscrypt::used_bytes(&disk)?.max(counted_bytes);
+            arrival.grow(used_bytes - counted_bytes).map(|()| used_bytes)
+        };
+        match tokio::task::spawn_blocking(count).await.expect("measuring a disk does not panic") {
+            Ok(used_bytes) => counted_bytes = used_bytes,
+            Err(error) => return error,
+        }
     }
 }
 

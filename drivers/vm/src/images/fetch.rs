@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! - Data that does not match its digest is never stored, whichever node sent it.
-//! - A stored chunk is never fetched again: an interrupted fetch resumes where it stopped.
+//! - A stored chunk is never fetched again: an interrupted fetch resumes where it stopped, unless it ran out of space.
 //! - A node that fails or sends wrong data is tried last from then on; a fetch fails only when no source has a chunk.
 //!
 //! Memory: [`FETCHES_MAX`] chunks.
@@ -18,7 +18,7 @@ use std::{
 use futures::StreamExt;
 use scp_host::lock;
 use scp_model::{
-    Digest, Fact, NodeId,
+    Digest, Fact, ImageId, NodeId,
     image::{CHUNK_BYTES, IMAGE_BYTES_MAX, ImageContent},
     op::EnsureImage,
 };
@@ -125,7 +125,15 @@ impl Images {
         let pins = Arc::new(Pins::new(&self.store));
         let sources = Sources::new(&order.sources);
         let chunks = self.manifest(&doing, &content, &sources).await?;
-        self.chunks(&doing, order, &chunks, &sources, &pins, storage).await?;
+        let arrival = self.disk.arrival(image);
+        let fetched = self.chunks(&doing, order, &chunks, &sources, &pins, storage).await;
+        // A part of an image is charged to nobody, so it must not stay on a disk that is short of space.
+        if let Err(DriverError::DiskFull { .. }) = &fetched {
+            drop(pins);
+            self.give_up(&doing, image, chunks).await?;
+            return fetched.map(|()| Vec::new());
+        }
+        fetched?;
         self.on_disk(&doing, move |store| {
             let temporary = store.assemble(&content, &chunks, storage, |_| ())?;
             store.write_record(Kind::Held, image, &content)?;
@@ -133,8 +141,18 @@ impl Images {
             store.remove_record(Kind::Wanted, image)
         })
         .await?;
+        drop(arrival);
         self.fetches().remove(&image);
         Ok(vec![Fact::ImageHeld { image }])
+    }
+
+    async fn give_up(&self, doing: &str, image: ImageId, chunks: Vec<Digest>) -> Result<(), DriverError> {
+        self.fetches().remove(&image);
+        self.on_disk(doing, move |store| {
+            store.remove_record(Kind::Wanted, image)?;
+            store.collect(&chunks)
+        })
+        .await
     }
 
     async fn manifest(
@@ -183,9 +201,11 @@ impl Images {
         let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
         // After a failure no new transfer starts, and those in progress are finished and kept.
         let failure = OnceLock::new();
+        let arrival = self.disk.arrival(order.image);
         futures::stream::iter(wanted)
             .for_each_concurrent(FETCHES_MAX, |wanted| {
                 let (counters, failure) = (&counters, &failure);
+                let arrival = arrival.clone();
                 async move {
                     if failure.get().is_some() {
                         return;
@@ -194,7 +214,11 @@ impl Images {
                     // collection holds while it deletes files.
                     let pins = pins.clone();
                     let _ = tokio::task::spawn_blocking(move || pins.add(wanted.digest)).await;
-                    match self.fetch(doing, wanted, sources).await {
+                    let stored = async {
+                        self.fetch(doing, wanted, sources).await?;
+                        self.on_disk(doing, move |store| store.charge(wanted.digest, &arrival)).await
+                    };
+                    match stored.await {
                         Ok(()) => counters.count(wanted.bytes),
                         // Only the first error is reported.
                         Err(error) => drop(failure.set(error)),

@@ -11,6 +11,7 @@
 //! - The files are authoritative; the sled index beside them may be deleted at any time.
 //! - A private image is [encrypted](crate::encrypted) from its first byte. Its manifest, which has only digests, is not.
 //! - Removed data is [overwritten](scp_host::shredder) before its blocks become free.
+//! - No image takes more than its project's [share of the disk](scp_host::space).
 //! - A full disk is a clear, retryable error and leaves nothing half-written.
 //!
 //! # Assumptions
@@ -41,7 +42,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_host::{lock, shredder::Shredder};
+use scp_host::{lock, shredder::Shredder, space::SystemDisk};
 use scp_model::{Digest, Fact, ImageId, Op};
 use tokio::sync::mpsc;
 
@@ -57,6 +58,7 @@ const OVERWRITE_WAIT: Duration = Duration::from_secs(5);
 /// The images of one node.
 pub struct Images {
     store: Arc<Store>,
+    disk: Arc<SystemDisk>,
     index: Arc<scrub::Index>,
     source: Arc<dyn ChunkSource>,
     /// Fetches in progress.
@@ -121,6 +123,7 @@ impl Images {
             .expect("opening the image store does not panic")
             .map_err(|error| disk_error("opening the image store", &at, &error))?;
         Ok(Self {
+            disk: SystemDisk::new(store.dir().to_owned()),
             store: Arc::new(store),
             index: Arc::new(index),
             source,
@@ -157,6 +160,11 @@ impl Images {
     pub fn shredders(&self) -> Vec<Shredder> {
         let encrypted = self.encrypted_files().map(|files| files.shredders()).unwrap_or_default();
         [vec![self.shredder()], encrypted].concat()
+    }
+
+    /// The disk that holds the store, and limits each project's share of it.
+    pub fn disk(&self) -> &Arc<SystemDisk> {
+        &self.disk
     }
 
     pub fn dir(&self) -> &Path {

@@ -24,7 +24,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read, Seek, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
@@ -36,6 +36,7 @@ use scp_host::{
     file::{found, ignore_missing},
     lock,
     shredder::Shredder,
+    space::Arrival,
 };
 use scp_model::{
     Digest, ImageId,
@@ -55,6 +56,8 @@ const RECORD_VERSION: u16 = 1;
 const RECORD_BYTES_MAX: usize = 4 << 10;
 /// Size of the buffer for reading and copying.
 const BUFFER_BYTES: usize = 256 << 10;
+/// The unit in which `stat` counts blocks.
+const SECTOR_BYTES: u64 = 512;
 /// Granularity of holes, which must begin and end at file system block boundaries.
 const HOLE_BYTES: usize = 16 << 10;
 /// A file is synced after this much data, because other syncs on its disk, such as the Raft log's, can wait
@@ -213,7 +216,12 @@ pub fn chunk_bytes(index: usize, size_bytes: u64) -> u64 {
 /// Converts an I/O error, and distinguishes a full disk, which clears by itself once there is space again.
 pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
+        io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
+            doing: doing.to_owned(),
+            why: "the server keeps the rest of its system disk for volumes, databases and other projects"
+                .into(),
+        },
+        io::ErrorKind::StorageFull => DriverError::DiskFull {
             doing: doing.to_owned(),
             why: format!(
                 "the disk that holds {} is full; free space there (`scpctl image delete IMAGE`, or a larger disk); \
@@ -317,6 +325,12 @@ impl Store {
     /// Whether the store has this content with this length. Content stored under a digest has been verified.
     pub fn has(&self, digest: Digest, bytes: u64) -> bool {
         fs::metadata(self.chunk_path(digest)).is_ok_and(|metadata| metadata.len() == bytes)
+    }
+
+    /// Counts the data of a stored chunk, without its holes, against the room of the file that it is part of.
+    pub fn charge(&self, digest: Digest, arrival: &Arrival) -> io::Result<()> {
+        let chunk = fs::metadata(self.chunk_path(digest))?;
+        arrival.grow(chunk.len().min(chunk.blocks() * SECTOR_BYTES))
     }
 
     /// Stores content whose digest the caller has computed. An encrypted chunk replaces a plain one, but not the reverse.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use scp_host::space::Arrival;
 use scp_model::{
     Digest, ImageId,
     image::{CHUNK_BYTES, IMAGE_BYTES_MAX, ImageContent, ImageFormat},
@@ -47,6 +48,7 @@ enum TakenAs {
 /// The data received so far. It moves between the stream and the blocking thread that hashes and writes.
 struct Intake {
     store: Arc<Store>,
+    arrival: Arc<Arrival>,
     taken_as: TakenAs,
     storage: Storage,
     whole: Sha256,
@@ -57,8 +59,17 @@ struct Intake {
 }
 
 impl Intake {
-    fn new(store: Arc<Store>, taken_as: TakenAs, storage: Storage) -> Self {
-        Self { store, taken_as, storage, whole: Sha256::new(), head: vec![], chunks: vec![], size_bytes: 0 }
+    fn new(store: Arc<Store>, arrival: Arc<Arrival>, taken_as: TakenAs, storage: Storage) -> Self {
+        Self {
+            store,
+            arrival,
+            taken_as,
+            storage,
+            whole: Sha256::new(),
+            head: vec![],
+            chunks: vec![],
+            size_bytes: 0,
+        }
     }
 
     /// Hashes and stores one chunk.
@@ -75,6 +86,11 @@ impl Intake {
         self.store.keep(digest, chunk, self.storage).map_err(|error| self.failed(&error))?;
         self.chunks.push(digest);
         Ok(())
+    }
+
+    fn charge_last(&self) -> Result<(), TakeError> {
+        let Some(digest) = self.chunks.last() else { return Ok(()) };
+        self.store.charge(*digest, &self.arrival).map_err(|error| self.failed(&error))
     }
 
     /// The length of a fixed VHD's footer at the end of the last chunk, which is no part of the disk.
@@ -242,7 +258,9 @@ impl Images {
         source.check(&head)?;
         let unable = || Refusal::new("image_format_unsupported", "this server converts no disks");
         let converter = self.converter.as_ref().ok_or_else(unable)?;
-        let (converted, _progress) = converter.convert(image, source, body).await?;
+        let arrival = self.disk.arrival(image);
+        let (converted, _progress) = converter.convert(image, source, body, &arrival).await?;
+        arrival.restart();
         self.take_as(TakenAs::File, image, converted).await
     }
 
@@ -263,7 +281,8 @@ impl Images {
     {
         let storage = self.prepare_storage(DOING, image).await.map_err(TakeError::Failed)?;
         let mut leftovers = Leftovers::new(&self.store);
-        let intake = Intake::new(self.store.clone(), taken_as, storage);
+        let arrival = self.disk.arrival(image);
+        let intake = Intake::new(self.store.clone(), arrival.clone(), taken_as, storage);
         let (content, chunks) = self.receive(intake, body, &mut leftovers).await?;
         self.place_taken(image, content.clone(), chunks, storage).await?;
         leftovers.chunks.clear();
@@ -353,6 +372,7 @@ async fn absorb(
         blocking(move || intake.absorb(&chunk, &pins).map(|()| (intake, chunk))).await?;
     buffer.clear();
     leftovers.chunks.extend(intake.chunks.last());
+    let intake = blocking(move || intake.charge_last().map(|()| intake)).await?;
     Ok((intake, buffer))
 }
 

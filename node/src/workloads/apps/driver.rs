@@ -84,6 +84,9 @@ impl Applications {
 
     async fn store_build(&self, key: InstanceKey) -> io::Result<Fact> {
         let file = tokio::fs::File::open(self.instances.build_result(key)).await?;
+        let state = scp_host::lock(&self.published).as_ref().map(|published| published.state());
+        let project = state.and_then(|state| state.project_of(Unit::Instance(key).subject()));
+        let _arrival = project.map(|project| self.images.disk().charge(key.archive(), project));
         let stored =
             self.images.take_disk(key.archive(), ReaderStream::with_capacity(file, READ_BYTES)).await;
         Ok(Fact::BuildStored { key, content: stored.map_err(io::Error::other)? })

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `driver` | carries out the agent's ops on instances |
+//! | `growth` | keeps their temporary disks within each project's share of the system disk |
 //! | `router` | gives the router its configuration, and certificates of the city's CA |
 //! | `staff` | checks the logins of staff-only sites for the router |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
@@ -21,6 +22,7 @@
 mod acme;
 mod build_proxy;
 mod driver;
+mod growth;
 mod iscsi;
 mod logins;
 mod mail;
@@ -156,6 +158,7 @@ impl Applications {
             certificate.follow(),
         ));
         core.start_service(certificate);
+        core.start_service(growth::DiskGrowth::new(self.clone(), proposer.published.clone()));
         core.start_service(core.power.pausing(shares::ShareProcesses::new(
             self.clone(),
             proposer,

@@ -16,7 +16,7 @@ use scp_model::Event;
 use scp_state::State;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::mpsc,
     time::{Instant, sleep_until, timeout},
 };
 
@@ -31,6 +31,7 @@ use crate::{
     event_visibility::{is_kept, oldest, visible},
     forbidden,
     revocation::RECHECK_EVERY,
+    slots::{Slot, Slots},
     v1::Problem,
 };
 
@@ -45,7 +46,7 @@ pub(in crate::native) struct Watching {
     pub(in crate::native) cluster: Arc<dyn Cluster>,
     pub(in crate::native) token: Credential,
     /// Subscription limit shared by all streams of the node.
-    pub(in crate::native) places: Arc<Semaphore>,
+    pub(in crate::native) places: Slots,
 }
 
 /// Serves one stream until it ends.
@@ -94,7 +95,7 @@ struct Class {
 
 struct Session {
     watching: Watching,
-    subscriptions: BTreeMap<u32, OwnedSemaphorePermit>,
+    subscriptions: BTreeMap<u32, Slot>,
     classes: Vec<Class>,
     notes: Vec<Note>,
 }
@@ -199,7 +200,7 @@ impl Session {
             return Err(gap(state, next));
         }
         let place = match self.subscriptions.len() < SUBSCRIPTIONS_MAX {
-            true => self.watching.places.clone().try_acquire_owned().ok(),
+            true => self.watching.places.try_take(identity.into()),
             false => None,
         };
         let place = place.ok_or_else(|| {

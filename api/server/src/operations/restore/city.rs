@@ -16,9 +16,9 @@ use std::{
 };
 
 use scp_model::{
-    Actor, Command, NodeId, Proposal, RequestId, Subject,
+    Command, NodeId, Subject,
     backup_target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
-    operation::{OperationChange, OperationProgress, OperationUpdate, Workflow},
+    operation::{OperationProgress, OperationUpdate, Workflow},
 };
 use scp_state::{
     State,
@@ -26,7 +26,6 @@ use scp_state::{
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use uuid::Uuid;
 
 use self::object::Reader;
 use super::data::{is_temporary, renew};
@@ -241,15 +240,8 @@ impl Recovery<'_> {
 
     /// Hands the operation to another node. Never returns `Ok`, because the new epoch ends this attempt.
     async fn hand_over(&self, runner: NodeId) -> Result<(), Problem> {
-        let (run, cluster) = (&*self.run, self.run.call.cluster());
         let value = json!(Vec::from_iter(&self.failed)).to_string();
-        run.update(OperationUpdate::Checkpoint { name: FAILED.into(), value }).await?;
-        let report = run.live.borrow().report.clone();
-        run.update(OperationUpdate::Report(workflow::seal(cluster, None, &report).await?)).await?;
-        let record = run.call.made(run.record().filter(|_| !run.step().is_fenced_off()))?;
-        let command = record.command(OperationChange::Assign { epoch: record.epoch, runner });
-        let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Leader(cluster.node()));
-        cluster.propose(Proposal { request, actor, time: cluster.now(), command }).await?.result?;
-        std::future::pending().await
+        self.run.update(OperationUpdate::Checkpoint { name: FAILED.into(), value }).await?;
+        self.run.hand_over(runner).await
     }
 }

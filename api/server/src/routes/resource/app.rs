@@ -30,7 +30,7 @@ use scp_model::{
     sandbox::Power,
     site::{Route, Site},
 };
-use scp_state::State;
+use scp_state::{State, limits::TEMPLATE_BYTES_MAX};
 
 use super::{Look, Made, Served};
 use crate::{
@@ -177,6 +177,10 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
             None => template.env.remove(name),
         };
     }
+    let env_bytes: usize =
+        body.env.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, String::len)).sum();
+    let too_long = scp_model::message::too_long(env_bytes, TEMPLATE_BYTES_MAX).english();
+    invalid.check(env_bytes <= TEMPLATE_BYTES_MAX, "env", too_long);
     template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
     template.vcpus = body.vcpus.unwrap_or(template.vcpus);
     template.restarts += u64::from(body.restart);

@@ -79,7 +79,7 @@ pub(crate) async fn deploy_package(
     drop(staged);
     if !call.state.compute.images.contains_key(&package) {
         let about = About { id: package, project, name, visibility: Visibility::Private };
-        package::store(call.step(), about, stage::contents(packed)?).await?;
+        package::store(call.step(), about, 0, stage::contents(packed)?).await?;
         call.renew(Consistency::Stale).await?;
     }
     let mut request = Request::Push(push);
@@ -192,9 +192,10 @@ async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -
     let dump = staging.new_file().await?;
     let job =
         Job::ExtractDump { file_name: staged.file_name.clone(), flags: Box::new(flags), path: path.into() };
-    let size_bytes: u64 = staging.read(job, Some(&staged.file), Some(&dump)).await?;
+    let size_bytes: u64 = staging.read(Some(staged.project), job, Some(&staged.file), Some(&dump)).await?;
     files::has_room(call, staged.project, size_bytes).await?;
-    let record = files::store(call, id, staged.project, files::NAME, stage::contents(dump)?).await?;
+    let record =
+        files::store(call, id, staged.project, files::NAME, size_bytes, stage::contents(dump)?).await?;
     call.step().commit(record).await?;
     files::await_replica(call, id).await;
     Ok(())
@@ -265,5 +266,5 @@ async fn pack(
     let (staging, file_name) = (&call.server.shared.staging, staged.file_name.clone());
     let packed = staging.new_file().await?;
     let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new), dump };
-    Ok((staging.read(job, Some(&staged.file), Some(&packed)).await?, packed))
+    Ok((staging.read(Some(staged.project), job, Some(&staged.file), Some(&packed)).await?, packed))
 }

@@ -16,7 +16,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     problem::Code,
     routes::image::About,
-    upload::{content_length, receive},
+    upload::{self, Format, NewFile, content_length, receive},
     v1::{self, Problem},
 };
 
@@ -68,15 +68,16 @@ pub(crate) async fn upload_package(
         "needs a city whose servers are all upgraded: scpctl node list",
     );
     invalid.finish()?;
-    let (_place, body) = receive(&call, request)?;
+    let (_place, body) = receive(&call, Some(project).into(), request)?;
     let visibility = if about.runtime { Visibility::Public } else { Visibility::Private };
-    store(call, About { id, project, name: valid(name), visibility }, body).await
+    store(call, About { id, project, name: valid(name), visibility }, length, body).await
 }
 
 /// Stores the bytes on this node, and records them as an archive.
-pub(super) async fn store(mut call: Call, about: About, bytes: ByteStream) -> Answer {
+pub(super) async fn store(mut call: Call, about: About, expected_bytes: u64, bytes: ByteStream) -> Answer {
     let About { id, project, name, visibility } = about;
-    let content = call.cluster().take_disk(id, bytes).await?;
+    let content =
+        upload::store(&call, NewFile { id, project, format: Format::Raw, expected_bytes }, bytes).await?;
     let archive = CreateArchive { id, project, name, visibility, content, held_by: call.cluster().node() };
     call.commit(Command::CreateArchive(Box::new(archive))).await?;
     call.created(&view(call.made(call.state.compute.images.get(&id))?))

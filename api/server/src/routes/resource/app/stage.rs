@@ -15,7 +15,6 @@ use scp_package::{
     push::{self, Plan},
 };
 use scp_state::State;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::io::ReaderStream;
 use uuid::Uuid;
 
@@ -36,7 +35,6 @@ use crate::{
 };
 
 const FILE_NAME_BYTES_MAX: usize = 255;
-const ARCHIVE_NAME: &str = "staged-package";
 /// The scheduler deletes an unused archive after this time.
 const KEPT_MS: u64 = 3_600_000;
 /// Maximum number of staged archives per user and project. A further upload replaces the oldest, so that
@@ -49,7 +47,7 @@ pub(super) struct Staged {
     pub(super) file: File,
     pub(super) file_name: String,
     pub(super) project: ProjectId,
-    _room: OwnedSemaphorePermit,
+    _room: staging::Reserved,
 }
 
 /// Upload a ZIP, tar, WAR, JAR or Compose file with its Content-Length, and get the advisor's findings and the detected settings. The city
@@ -80,18 +78,24 @@ pub(crate) async fn stage_package(
         return Err(Problem::new(Code::TooLarge, format!("an archive has at most {STAGED_BYTES_MAX} bytes"))
             .remedy("Push it from your computer: scpctl app push FILE"));
     }
-    let (shared, (_place, body)) = (&call.server.shared, receive(&call, request)?);
-    let (file, _room) = shared.staging.receive(length, body).await?;
+    call.state
+        .may_store(project, length)
+        .map_err(|rejection| call.refused(None, Some(project), rejection))?;
+
+    let shared = &call.server.shared;
+    let (_place, body) = receive(&call, Some(project).into(), request)?;
+    let (file, _room) = shared.staging.receive(project, length, body).await?;
     let compose = v1::ComposeOptions { file: about.compose_file, ..Default::default() };
     let flags = Box::new(Settings { name, compose, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
     let apps = apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|it| (it.name, it.spec));
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
-    let analysed = response(shared.staging.read(job, Some(&file), None).await?, &call.state, project)?;
+    let analysed =
+        response(shared.staging.read(Some(project), job, Some(&file), None).await?, &call.state, project)?;
     let (id, mut header) = (ImageId(Uuid::now_v7()), file_name.into_bytes());
     header.resize(FILE_NAME_BYTES_MAX, 0);
     let bytes = stream::iter([io::Result::Ok(Bytes::from(header))]).chain(contents(file)?);
-    let record = files::store(&call, id, project, ARCHIVE_NAME, Box::pin(bytes)).await?;
+    let record = files::store(&call, id, project, files::STAGED_NAME, length, Box::pin(bytes)).await?;
     let expires_at = call.cluster().now().plus_ms(KEPT_MS).into();
     call.step().commit(record).await?;
     // Image ids sort by creation time, so this list has the oldest archive first.
@@ -112,7 +116,7 @@ pub(super) fn contents(mut file: File) -> Result<ByteStream, Problem> {
 }
 
 fn is_staged(image: &Image) -> bool {
-    image.is_archive && image.name.as_str() == ARCHIVE_NAME
+    image.is_archive && image.name.as_str() == files::STAGED_NAME
 }
 
 /// Finds one of the caller's staged archives; other users' archives are not found. Below format level 4 the
@@ -142,7 +146,8 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
     let file_name =
         String::from_utf8_lossy(&first.split_to(FILE_NAME_BYTES_MAX)).trim_end_matches('\0').to_owned();
     let bytes: ByteStream = Box::pin(stream::iter([io::Result::Ok(first)]).chain(bytes));
-    let (file, room) = call.server.shared.staging.receive(files::length(archive), bytes).await?;
+    let (file, room) =
+        call.server.shared.staging.receive(archive.project, files::length(archive), bytes).await?;
     Ok(Staged { file, file_name, project: archive.project, _room: room })
 }
 

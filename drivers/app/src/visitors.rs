@@ -19,14 +19,25 @@ const TABLE: u8 = 100;
 /// the address of 6to4 relays, so it is neither assigned nor private.
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
 
-/// Sets the rule for the replies of the process that listens at this address.
-pub(crate) async fn route_replies(key: InstanceKey, process: SocketAddrV4) -> io::Result<()> {
+/// Sets the rules for the replies of the process that listens at these addresses.
+pub(crate) async fn route_replies(key: InstanceKey, listeners: &[SocketAddrV4]) -> io::Result<()> {
     let name = key.namespace();
-    let replies = format!("from {} ipproto tcp sport {}", process.ip(), process.port());
-
     ip(&format!("-n {name} route replace local default dev lo table {TABLE}")).await?;
     ip(&format!("-n {name} rule flush table {TABLE}")).await?;
-    ip(&format!("-n {name} rule add {replies} table {TABLE}")).await.map(drop)
+
+    for listener in listeners {
+        let replies = format!("from {} ipproto tcp sport {}", listener.ip(), listener.port());
+        ip(&format!("-n {name} rule add {replies} table {TABLE}")).await?;
+    }
+    Ok(())
+}
+
+/// The address from which a neighbour's connection is passed on.
+pub(crate) fn source_of_neighbour(peer: IpAddr) -> Ipv4Addr {
+    match peer {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(_) => STAND_IN,
+    }
 }
 
 /// Whether a Compose service is set up to be behind a proxy, as by `TRUSTED_PROXIES`. It then reads `X-Forwarded-For`

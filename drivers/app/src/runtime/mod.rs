@@ -45,6 +45,8 @@ pub(crate) struct Launch {
     pub(crate) process: Process,
     /// The port on which the process listens.
     pub(crate) port: u16,
+    /// The other ports that an image exposes, and that may serve HTTP.
+    pub(crate) side_ports: Vec<u16>,
     pub(crate) front: Option<Front>,
     /// The signal that makes the main process finish the requests in progress.
     pub(crate) graceful_signal: Option<Signal>,
@@ -121,6 +123,7 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
     let mut launch = Launch {
         process,
         port: PORT,
+        side_ports: Vec::new(),
         front: None,
         graceful_signal: None,
         ready_path: None,
@@ -272,6 +275,10 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
         launch.front =
             Some(Front { prefix: site.prefix.clone(), strips_prefix, static_dirs: site.static_dirs.clone() });
     }
+    let may_be_http = |port: &u16| ![PORT, launch.port].contains(port) && !OTHER_SERVICES.contains(port);
+    let side_ports =
+        site.files.image.iter().flat_map(|image| image.tcp_ports()).filter(may_be_http).collect();
+    launch.side_ports = side_ports;
     if matches!(program.runtime, Runtime::Python | Runtime::Oci) && serves_http(program, launch.port) {
         // The peer is the visitor, from whom gunicorn and uvicorn would not accept `X-Forwarded-Proto`.
         launch.process.environment.entry("FORWARDED_ALLOW_IPS".into()).or_insert("*".into());

@@ -7,8 +7,9 @@
 //! another port. Connections from the project's network [always pass it](crate::neighbours).
 
 use std::{
+    collections::BTreeMap,
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4},
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -42,11 +43,12 @@ use super::{
     net,
     persistent::Syncer,
     sandbox::Sandbox,
+    side_ports,
     static_files::{Reader, StaticFiles},
     tls::Identity,
 };
 use crate::{
-    neighbours::{self, NEIGHBOUR_PORT},
+    neighbours::{self, NEIGHBOUR_PORT, SIDE_LISTENERS},
     runtime::{Front, HEADER_BYTES_MAX, HEADERS_MAX, Launch, WebServer},
     visitors,
 };
@@ -85,7 +87,9 @@ struct Server {
 
 struct Connection {
     server: Arc<Server>,
-    peer: std::net::IpAddr,
+    peer: IpAddr,
+    /// The destination of a neighbour's connection to one of an image's further ports.
+    side: Option<SocketAddrV4>,
     /// Whether the client is the router, and not a health check. Its requests wait for a starting process.
     is_from_router: bool,
     upstream: Mutex<Option<Upstream>>,
@@ -130,8 +134,10 @@ pub(super) async fn listen(
     }
     let expects_proxy = !matches!(launch.server, WebServer::Own)
         || order.program.is_composed() && visitors::names_trusted_proxies(order);
+    let sides = side_ports::targets(order, launch);
     if !expects_proxy {
-        visitors::route_replies(order.key, SocketAddrV4::new(network.address, launch.port)).await?;
+        let main = SocketAddrV4::new(network.address, launch.port);
+        visitors::route_replies(order.key, &[&[main], &sides[..]].concat()).await?;
     }
 
     let server = Arc::new(Server {
@@ -151,25 +157,55 @@ pub(super) async fn listen(
         syncer,
     });
     if launch.front.is_some() {
-        server.accept_from_anywhere(PORT)?;
+        server.accept(server.listen_anywhere(PORT)?);
     }
     // A service has a namespace of its own, which no neighbour reaches.
     if order.card.is_some()
         && network.address.is_loopback()
         && neighbours::serves_http(&order.program, launch.port)
     {
-        server.accept_from_anywhere(NEIGHBOUR_PORT)?;
-        neighbours::divert(order.key, launch.port).await?;
+        server.accept(server.listen_anywhere(NEIGHBOUR_PORT)?);
+        let mut listeners = BTreeMap::from([(launch.port, NEIGHBOUR_PORT)]);
+        for (side, port) in sides.into_iter().zip(SIDE_LISTENERS) {
+            server.accept_for_side(server.listen_anywhere(port)?, side);
+            listeners.insert(side.port(), port);
+        }
+        neighbours::divert(order.key, &listeners).await?;
     }
     Ok(Some(server.accept(network.listen_in_front((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
 }
 
 impl Server {
-    fn accept_from_anywhere(self: &Arc<Self>, port: u16) -> io::Result<()> {
+    fn listen_anywhere(&self, port: u16) -> io::Result<TcpListener> {
         let network = &self.instance.network;
         let listener = network.listen_in_front((Ipv6Addr::UNSPECIFIED, port).into());
-        self.accept(listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, port).into()))?);
-        Ok(())
+        listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, port).into()))
+    }
+
+    /// Serves the neighbours of one of an image's further ports: HTTP with new forwarding headers, and the rest unchanged.
+    fn accept_for_side(self: &Arc<Self>, listener: TcpListener, side: SocketAddrV4) {
+        let server = self.clone();
+        net::serve(listener, CONNECTIONS_MAX, move |stream| {
+            let server = server.clone();
+            async move {
+                let peer = stream.peer_addr()?.ip().to_canonical();
+                let source = visitors::source_of_neighbour(peer);
+                let process = server.instance.network.connect_from(source, side.into()).await?;
+                let Some(requests) = side_ports::relay_unless_http(stream, process).await? else {
+                    return Ok(());
+                };
+
+                let connection = Connection {
+                    server,
+                    peer,
+                    side: Some(side),
+                    is_from_router: false,
+                    upstream: Mutex::default(),
+                };
+                let is_closing = watch::Sender::new(false);
+                connection.serve(requests, is_closing.subscribe()).await
+            }
+        });
     }
 
     fn accept(self: &Arc<Self>, listener: TcpListener) -> Listening {
@@ -181,7 +217,8 @@ impl Server {
                 let acceptor = server.tls.as_ref().map(|identity| identity.acceptor.clone());
                 let peer = stream.peer_addr()?.ip().to_canonical();
                 let is_from_router = stream.local_addr()?.port() == FRONT_PORT;
-                let connection = Connection { server, peer, is_from_router, upstream: Mutex::default() };
+                let connection =
+                    Connection { server, peer, side: None, is_from_router, upstream: Mutex::default() };
                 match acceptor {
                     Some(acceptor) => connection.serve(acceptor.accept(stream).await?, is_closing).await,
                     None => connection.serve(stream, is_closing).await,
@@ -252,6 +289,16 @@ impl Connection {
     }
 
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> io::Result<Response<Body>> {
+        if !self.peer.is_loopback() {
+            // Reset the forwarding headers, because only the router can say who the visitor is.
+            forget_forwarding(request.headers_mut());
+            request.headers_mut().insert("x-forwarded-for", value(&self.peer.to_string())?);
+        }
+        if self.side.is_some() {
+            let response = self.forward(request).await?;
+            return Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()));
+        }
+
         let (front, uri) = (&self.server.front, request.uri().clone());
         let guard = &self.server.files.guard;
         if (self.is_from_router || !self.peer.is_loopback()) && guard.closes(uri.path()) {
@@ -273,11 +320,6 @@ impl Connection {
             return Ok(response);
         }
         let Some(rest) = rest else { return Ok(empty(StatusCode::NOT_FOUND)) };
-        if !self.peer.is_loopback() {
-            // Reset the forwarding headers, because only the router can say who the visitor is.
-            forget_forwarding(request.headers_mut());
-            request.headers_mut().insert("x-forwarded-for", value(&self.peer.to_string())?);
-        }
         let is_stripped = front.strips_prefix && !front.prefix.is_empty();
         if is_stripped {
             *request.uri_mut() = format!("{rest}{query}").parse().map_err(io::Error::other)?;
@@ -325,6 +367,11 @@ impl Connection {
     }
 
     async fn connect(&self, source: Option<Ipv4Addr>) -> io::Result<SendRequest<Incoming>> {
+        if let Some(side) = self.side {
+            let source = visitors::source_of_neighbour(self.peer);
+            return handshake(self.server.instance.network.connect_from(source, side.into()).await?).await;
+        }
+
         let stream = self.open(source).await?;
         match self.server.tls.as_ref().filter(|_| self.server.has_secure_process) {
             Some(identity) => handshake(identity.connect(stream).await?).await,
@@ -341,7 +388,12 @@ impl Connection {
         };
         loop {
             let connected = match source {
-                Some(source) => instance.network.connect_from(source, self.server.port).await,
+                Some(source) => {
+                    instance
+                        .network
+                        .connect_from(source, (instance.network.address, self.server.port).into())
+                        .await
+                }
                 None => instance.network.connect(self.server.port).await,
             };
             match connected {

@@ -92,6 +92,7 @@ fn not_listening(prepared: &Prepared) -> Verdict {
     let mut others = net::ports(prepared.sandbox.first(), TcpState::Listening);
     others.retain(|port| {
         !relay::is_own_port(*port)
+            && !crate::neighbours::SIDE_LISTENERS.contains(port)
             && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
     });
     let instead = others

@@ -23,6 +23,7 @@ mod proxy;
 pub(crate) mod relay;
 mod sandbox;
 mod service;
+mod side_ports;
 mod static_files;
 mod terminal;
 pub(crate) mod tls;

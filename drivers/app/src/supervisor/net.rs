@@ -68,9 +68,8 @@ impl Network {
         self.connect_to((self.address, port).into()).await
     }
 
-    /// Connects to a port of the sandbox from a [visitor's](crate::visitors) address.
-    pub(super) async fn connect_from(&self, source: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
-        let target = (self.address, port).into();
+    /// Connects to the sandbox from a [visitor's](crate::visitors) address.
+    pub(super) async fn connect_from(&self, source: Ipv4Addr, target: SocketAddr) -> io::Result<TcpStream> {
         let socket = self.socket(&self.instance, target)?;
         socket2::SockRef::from(&socket).set_ip_transparent_v4(true)?;
         socket.set_nodelay(true)?;

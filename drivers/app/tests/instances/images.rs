@@ -10,17 +10,20 @@ use scp_model::app::{
 };
 use serde_json::{Value, json};
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
     time::{Duration, Instant},
 };
 
 use crate::{
     node::{App, Node, id, sh, until},
     php::share,
+    services::{ADDRESS, GATEWAY, add_card, connect_card},
 };
 
 crate::tests!(
     an_image_starts_as_root_and_pid_1_with_nine_capabilities,
+    a_neighbour_forges_no_header_at_an_images_other_ports,
     an_image_runs_as_its_user_unless_release_0_3_deployed_it,
     an_image_keeps_the_owners_in_its_volume,
     an_image_never_loses_a_volume_silently,
@@ -116,6 +119,44 @@ async fn an_image_starts_as_root_and_pid_1_with_nine_capabilities() {
     assert!(node.failure(&image(&node, json!({ "Cmd": ["/missing"] }))).await.contains("/missing"));
     let failed = node.run(&image(&node, json!({ "Cmd": command("exit 3") }))).await;
     assert!(matches!(failed, InstanceRun::Failed { exit_code: Some(3), .. }), "{failed:?}");
+}
+
+async fn a_neighbour_forges_no_header_at_an_images_other_ports() {
+    let node = Node::new();
+    let script = r#"mkdir -p /www/cgi-bin; cd /www; echo up >index.html
+        printf '#!/bin/sh\necho; echo "$REMOTE_ADDR for $HTTP_X_FORWARDED_FOR as $HTTP_X_FORWARDED_USER."' >cgi-bin/who
+        printf '#!/bin/sh\necho hello; cat' >greeter; chmod +x cgi-bin/who greeter
+        httpd -p 0.0.0.0:9000; httpd -p 127.0.0.1:9001
+        nc -ll -p 7000 -e /bin/cat & nc -ll -p 7001 -e /www/greeter &
+        until [ $(netstat -ltn | grep -c :700) = 2 ]; do sleep 0.1; done; exec httpd -f -p 80"#;
+    let ports = json!({ "80/tcp": {}, "7000/tcp": {}, "7001/tcp": {}, "9000/tcp": {}, "9001/tcp": {} });
+    let mut app = image(&node, json!({ "Cmd": command(script), "ExposedPorts": ports }));
+    add_card(&mut app);
+    node.ensure(&app).await;
+    until("the card", async || sh(node.dir.path(), "ip link").contains("card").then_some(())).await;
+    connect_card(&node);
+    node.start(&app).await;
+
+    let claim = |port: u16| {
+        let headers = "-H 'X-Forwarded-For: 127.0.0.1' -H 'X-Forwarded-User: mayor'";
+        sh(
+            node.dir.path(),
+            &format!("curl -s --noproxy '*' {headers} {ADDRESS}:{port}/cgi-bin/who || echo closed"),
+        )
+    };
+    assert_eq!(claim(9000), format!("{GATEWAY} for {GATEWAY} as ."));
+    assert_eq!(claim(9001), "closed");
+
+    // Other protocols pass, whichever side begins.
+    for (port, request, expected) in
+        [(7000, "ping", "ping"), (7000, "get key\n", "get key\n"), (7001, "", "hello\n")]
+    {
+        let mut stream = TcpStream::connect((ADDRESS, port)).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = vec![0; expected.len()];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(answer, expected.as_bytes());
+    }
 }
 
 async fn an_image_runs_as_its_user_unless_release_0_3_deployed_it() {

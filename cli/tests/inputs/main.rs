@@ -78,6 +78,14 @@ fn a_vm_keeps_its_office_address_on_the_lan() {
     table::play_with_data(&Options { count: 4, libvirt: true }, &["office"], DATA_MIB);
 }
 
+/// Runs only with the slow tests. Needs `SCP_GUEST_IMAGE`.
+#[test]
+fn no_client_of_a_public_database_or_a_load_balancer_fails_in_a_drain() {
+    if is_slow() {
+        play(&Options { count: 4, libvirt: true }, &["moves"]);
+    }
+}
+
 #[test]
 fn the_commands_of_the_manual_that_no_other_table_has_work() {
     play(&Options { count: 2, libvirt: true }, &["manual"]);

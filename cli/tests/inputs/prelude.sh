@@ -92,6 +92,7 @@ within() {
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"
+. "$HERE/moves.sh"
 . "$HERE/audit.sh"
 . "$HERE/screen.sh"
 . "$HERE/examples.sh"

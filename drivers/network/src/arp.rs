@@ -20,10 +20,15 @@ use rustix::{
     net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, socket_with},
 };
 use scp_model::network::node::Mac;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 const BYTES: usize = 28;
 const BROADCAST: Mac = [0xff; 6];
+/// The target's MAC in an ordinary request.
+pub(crate) const UNKNOWN: Mac = [0; 6];
+/// The target's MAC in a probe for an address's former holder. Kernels ignore that field, and its ARP filter reads it.
+pub(crate) const PROBE_TARGET: Mac = [0x02, 0x53, 0x43, 0, 0, 2];
 const ETHER_TYPE: [u8; 2] = [8, 6];
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
@@ -50,7 +55,7 @@ pub(crate) struct Said {
 }
 
 /// An interface as the sender of ARP packets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Speaker {
     pub(crate) index: u32,
     pub(crate) mac: Mac,
@@ -148,29 +153,40 @@ pub(crate) fn announce_host(index: u32, mac: Mac, address: Ipv4Addr) -> io::Resu
 
 /// Returns the addresses that another machine answers for, each with that machine's MAC.
 pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
-    request(speaker, addresses, ANSWER_WITHIN, |said| said.mac != speaker.mac)
+    request(speaker, addresses, UNKNOWN, ANSWER_WITHIN, |said| said.mac != speaker.mac)
 }
 
-/// Returns the first machine that passes the filter and answers ARP for the address in time.
-pub(crate) fn holder(
+/// Returns the addresses for which another machine replies in time, each with that machine's MAC.
+pub(crate) fn holders(
+    speaker: Speaker,
+    addresses: &BTreeSet<Ipv4Addr>,
+    within: Duration,
+) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
+    request(speaker, addresses, UNKNOWN, within, |said| said.to == speaker.mac && said.mac != speaker.mac)
+}
+
+/// Whether the machine `holder` replies in time to a request for the address, with `target` as the target's MAC.
+pub(crate) fn answers(
     speaker: Speaker,
     address: Ipv4Addr,
+    target: Mac,
+    holder: Mac,
     within: Duration,
-    accepts: impl Fn(Mac) -> bool,
-) -> io::Result<Option<Mac>> {
-    let counts = |said: &Said| said.to == speaker.mac && said.mac != speaker.mac && accepts(said.mac);
-    Ok(request(speaker, &[address].into(), within, counts)?.remove(&address))
+) -> io::Result<bool> {
+    let counts = |said: &Said| said.to == speaker.mac && said.mac == holder;
+    Ok(!request(speaker, &[address].into(), target, within, counts)?.is_empty())
 }
 
 /// Whether a host replies to an ARP request from `speaker`. The host's other ARP packets do not count,
 /// because they may have arrived at another interface.
 pub(crate) fn is_answered(speaker: Speaker, host: Ipv4Addr) -> io::Result<bool> {
-    Ok(!request(speaker, &[host].into(), ANSWER_WITHIN, |said| said.to == speaker.mac)?.is_empty())
+    Ok(!request(speaker, &[host].into(), UNKNOWN, ANSWER_WITHIN, |said| said.to == speaker.mac)?.is_empty())
 }
 
 fn request(
     speaker: Speaker,
     addresses: &BTreeSet<Ipv4Addr>,
+    target: Mac,
     within: Duration,
     counts: impl Fn(&Said) -> bool,
 ) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
@@ -179,7 +195,7 @@ fn request(
         send(
             &socket,
             speaker.index,
-            &packet(Operation::Request, speaker.mac, speaker.address, [0; 6], *address),
+            &packet(Operation::Request, speaker.mac, speaker.address, target, *address),
         )?;
     }
     let mut answered = BTreeMap::new();

@@ -1,12 +1,15 @@
 //! Reads and changes the tracked connections of the calling thread's network namespace.
 //!
 //! The connections of a migrated guest are copied. Without them, the new node would take the next packet of a download for an
-//! unsolicited one.
+//! unsolicited one. Those that ended at the old node's router, as a database's do, are reset instead.
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
 };
+
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, bind, ipproto, sendto, socket_with};
 
 use crate::{NetworkError, tools};
 
@@ -21,9 +24,62 @@ pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
     Ok(all.lines().filter(is_of_guest).filter_map(insertion).map(|line| line + "\n").collect())
 }
 
-/// Inserts the connections that [`list`] has returned on another node.
+/// Inserts the connections that [`list`] has returned on another node, except those that ended at its router.
 pub(crate) fn insert(lines: &str) -> Result<(), NetworkError> {
-    tools::run("conntrack", &["--load-file", "-"], lines).map(drop)
+    let lasting: String = lines.split_inclusive('\n').filter(|line| local_ends(line).is_none()).collect();
+    if lasting.is_empty() {
+        return Ok(());
+    }
+    tools::run("conntrack", &["--load-file", "-"], &lasting).map(drop)
+}
+
+/// Makes a migrated guest notice that its connections with the old node's router have ended. A guest that only waits
+/// for an answer would never send the packet to which this router replies with a reset.
+pub(crate) fn reset_local(lines: &str) -> io::Result<()> {
+    lines.lines().filter_map(local_ends).try_for_each(|[router, guest]| provoke(router, guest))
+}
+
+/// The router's end and the guest's, if an [`insertion`] describes a TCP connection between them.
+fn local_ends(line: &str) -> Option<[SocketAddr; 2]> {
+    let words: Vec<&str> = line.strip_prefix("-A -p tcp ")?.split_whitespace().collect();
+    let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
+    let end =
+        |address, port| Some(SocketAddr::new(value(address)?.parse().ok()?, value(port)?.parse().ok()?));
+    let client = end("-s", "--sport")?;
+    let server = end("-d", "--dport")?;
+
+    let is_local = |end: &SocketAddr| UdpSocket::bind((end.ip(), 0)).is_ok();
+    [[client, server], [server, client]].into_iter().find(|ends| is_local(&ends[0]))
+}
+
+/// Sends an empty segment outside the connection's window, which its receiver must acknowledge.
+fn provoke(from: SocketAddr, to: SocketAddr) -> io::Result<()> {
+    /// A header of five words, and the flag ACK.
+    const LENGTH_AND_FLAGS: u16 = 0x5010;
+    const CHECKSUM: usize = 8;
+    let mut header = [from.port(), to.port(), 0, 0, 0, 0, LENGTH_AND_FLAGS, u16::MAX, 0, 0];
+
+    // The checksum also covers both addresses, the protocol's number and the segment's length.
+    let addresses = [from, to].into_iter().flat_map(|end| match end.ip() {
+        IpAddr::V4(address) => address.to_ipv6_compatible().segments(),
+        IpAddr::V6(address) => address.segments(),
+    });
+    let sum = addresses.chain([6, 20]).chain(header).fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    header[CHECKSUM] = !sum;
+
+    let family = if to.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::TCP))?;
+    bind(&socket, &SocketAddr::new(from.ip(), 0))?;
+    sendto(
+        &socket,
+        &header.map(u16::to_be_bytes).concat(),
+        SendFlags::empty(),
+        &SocketAddr::new(to.ip(), 0),
+    )?;
+    Ok(())
 }
 
 /// Deletes the tracked connections to one of these addresses, in either direction.

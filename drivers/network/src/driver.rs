@@ -159,7 +159,7 @@ impl Driver {
         self.lans.claim()?;
         self.routers.values_mut().try_for_each(LiveRouter::announce)?;
         repairs.extend(self.node.ensure_resolver()?.map(|what| Repair { router: None, what }));
-        self.node.handover.check_former_holder();
+        self.node.handover.check_former_holders();
         self.settled = settled;
         Ok(repairs)
     }
@@ -232,7 +232,7 @@ impl Driver {
         }
         if routers.is_empty() {
             take(None, self.transport.release());
-            let needs_rules = needs_rules || self.node.handover.kept().is_some();
+            let needs_rules = needs_rules || self.node.handover.kept_own().is_some();
             take(None, if needs_rules { self.node.stop_resolver() } else { self.node.leave() });
         }
         match failures.len() {

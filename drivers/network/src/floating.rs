@@ -26,11 +26,12 @@ use std::{
     net::Ipv4Addr,
 };
 
-use scp_model::network::node::{LeadsTo, NetNumber, NodeNetwork, OwnFloating, Uplink};
+use scp_model::network::node::{Floating, LeadsTo, NetNumber, NodeNetwork, OwnFloating, Uplink};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     entries::Entries,
+    handover::Listener,
     names::{self, End},
 };
 
@@ -68,16 +69,44 @@ struct Behind {
 /// The interface of each uplink; `None` if this server has none for it.
 pub(crate) type Devices = Vec<Option<String>>;
 
+impl Ordered {
+    /// Where the address's connections end, provided that it leads to the server itself or to a service.
+    pub(crate) fn listener(&self) -> Option<Listener> {
+        let Some(Behind { router, leads_to }) = &self.behind else { return Some(Listener::Server) };
+        match leads_to {
+            LeadsTo::Forwards(forwards) => Some(Listener::Service(*router, forwards.first()?.to)),
+            LeadsTo::Port(_) => None,
+        }
+    }
+}
+
+/// The addresses that the node is to answer for.
 pub(crate) fn ordered(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
-    let all =
-        order.routers.iter().flat_map(|(router, behind)| behind.answered().map(move |one| (router, one)));
-    let on = |uplink: usize, behind| Some(Ordered { uplink, device: devices.get(uplink)?.clone()?, behind });
-    let ordered = all.filter_map(|(router, floating)| {
-        let behind = Behind { router: *router, leads_to: floating.leads_to.clone() };
-        Some((floating.address, on(floating.uplink, Some(behind))?))
+    let all = order.routers.iter().flat_map(|(number, router)| {
+        router.answered().filter_map(move |floating| behind(*number, floating, devices))
     });
-    let own = order.own.as_ref().and_then(|own| Some((own.address, on(own.uplink, None)?)));
-    ordered.chain(own).collect()
+    all.chain(order.own.as_ref().and_then(|own| on_server(own, devices))).collect()
+}
+
+/// The addresses of services, including those for which the node stands by.
+pub(crate) fn of_services(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
+    let all = order.routers.iter().flat_map(|(number, router)| {
+        let with_duty =
+            router.floating.iter().filter(|floating| router.duties.contains_key(&floating.address));
+        with_duty.filter_map(move |floating| behind(*number, floating, devices))
+    });
+    all.collect()
+}
+
+fn behind(router: NetNumber, floating: &Floating, devices: &Devices) -> Option<(Ipv4Addr, Ordered)> {
+    let device = devices.get(floating.uplink)?.clone()?;
+    let behind = Some(Behind { router, leads_to: floating.leads_to.clone() });
+    Some((floating.address, Ordered { uplink: floating.uplink, device, behind }))
+}
+
+pub(crate) fn on_server(own: &OwnFloating, devices: &Devices) -> Option<(Ipv4Addr, Ordered)> {
+    let device = devices.get(own.uplink)?.clone()?;
+    Some((own.address, Ordered { uplink: own.uplink, device, behind: None }))
 }
 
 /// The key of the route that delivers an address to the server itself.
@@ -151,19 +180,17 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// Builds the entries. `kept` is the server's own floating IP if it has moved to another server, but is
-    /// still delivered here for its open connections.
+    /// Builds the entries. `kept` has the addresses that have moved to another server, but are still
+    /// delivered here for their open connections.
     pub(crate) fn of(
         claims: &Claims,
-        kept: Option<&OwnFloating>,
+        kept: &BTreeMap<Ipv4Addr, Ordered>,
         uplinks: &[Uplink],
         devices: &Devices,
         routers: &BTreeSet<NetNumber>,
     ) -> Self {
         let mut ways = Self::default();
         let mut used = BTreeSet::new();
-        let kept = kept
-            .map(|own| (own.address, Ordered { uplink: own.uplink, device: String::new(), behind: None }));
         for (address, ordered) in claims.answered().chain(kept.iter().map(|(address, it)| (*address, it))) {
             used.insert(ordered.uplink);
             let table = table(ordered.uplink);
@@ -296,7 +323,13 @@ mod tests {
             vlan: None,
             reaches_servers: false,
         };
-        let ways = Ways::of(&claims, None, &[uplink], &vec![Some("eth0".into())], &[NetNumber(1)].into());
+        let ways = Ways::of(
+            &claims,
+            &BTreeMap::new(),
+            &[uplink],
+            &vec![Some("eth0".into())],
+            &[NetNumber(1)].into(),
+        );
         let lines =
             |entries: &Entries| entries.iter().map(|(key, rest)| format!("{key} {rest}")).collect::<Vec<_>>();
         assert_eq!(

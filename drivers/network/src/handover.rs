@@ -1,22 +1,30 @@
-//! Keeps TCP connections to the server's own floating IP open while the address moves to another server.
+//! Keeps TCP connections open while their address moves to another server. That concerns the addresses whose connections end
+//! on a server: its own floating IP, and those of services such as a public database.
 //!
 //! ```text
 //! client ─▶ successor ─┬─ a connection that began here ──▶ its listener
 //!                      └─ any other ── same network ──▶ former holder ──▶ replies directly to the client
 //! ```
-//! The former holder keeps its local route. It answers ARP until it hears the successor's announcement, and afterwards only
-//! probes, which have no sender address and change no neighbour's cache. The successor finds it by ARP before it claims the
-//! address, and forwards for as long as it answers in that way.
+//! The former holder keeps its route. It answers ARP until it hears the successor's announcement, and afterwards only
+//! probes, which change no client's cache. The successor finds it by ARP before it claims the address, and forwards for as
+//! long as it answers in that way.
+//!
+//! The former holder can still send when the forwarding has ended. A client that only waits thus acknowledges a keepalive
+//! probe, and the successor resets its connection.
 //!
 //! A holder whose desired state is outdated has an outdated router too. It keeps its connections for seconds only, and one
 //! whose `scpd` does not react gets no packets after the first check. The successor then resets those connections.
 
 use std::{
+    collections::BTreeMap,
+    fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::PathBuf,
     time::Duration,
 };
 
-use scp_model::network::node::{Mac, OwnFloating};
+use scp_model::network::node::{Mac, NetNumber, OwnFloating};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
@@ -25,9 +33,11 @@ use crate::{
     names, tools,
 };
 
-/// How long open connections are kept after the address has moved. It equals the application router's time
+/// How long open connections are forwarded after the address has moved. It equals the application router's time
 /// for draining a replaced process.
-const KEEP_TIME: Duration = Duration::from_secs(600);
+const FORWARD_TIME: Duration = Duration::from_secs(600);
+/// How long the former holder keeps the address. The difference covers the router's keepalive probes, which begin after 60 s.
+const KEEP_TIME: Duration = Duration::from_secs(FORWARD_TIME.as_secs() + 120);
 /// Maximum time between the moments at which two healthy servers learn that the address has moved.
 const SKEW: Duration = Duration::from_secs(5);
 /// Timeout for an ARP reply. A kernel replies immediately, and this delay is part of every failover.
@@ -38,29 +48,73 @@ const CONNECTIONS_MAX: usize = 1 << 20;
 const FORMER_TABLE: &str = "netdev scp_former";
 const SUCCESSOR_TABLE: &str = "netdev scp_successor";
 
-#[derive(Debug, Default)]
+/// Where the connections to an address end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Listener {
+    /// In the server's own namespace.
+    Server,
+    /// At an inner address of a tenant's router.
+    Service(NetNumber, Ipv4Addr),
+}
+
+/// An address with connections to hand over, as this node answers for it.
+#[derive(Debug, Clone)]
+pub(crate) struct Movable {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) device: String,
+    pub(crate) listener: Listener,
+}
+
+/// Where the desired state has an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Here,
+    Moved,
+    /// It was released, or leads to something else, or this node no longer has its router.
+    Gone,
+}
+
+/// The moves in progress. They are stored for the next process, which counts their times from its start.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Handover {
-    former: Option<Former>,
-    forwarding: Option<Forwarding>,
+    #[serde(skip)]
+    file: PathBuf,
+    formers: BTreeMap<Ipv4Addr, Former>,
+    forwardings: BTreeMap<Ipv4Addr, Forwarding>,
 }
 
 /// An address that this server has given up.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Former {
-    own: OwnFloating,
+    listener: Listener,
+    /// Set for the server's own floating IP, whose firewall rules must stay.
+    own: Option<OwnFloating>,
+    #[serde(skip, default = "Instant::now")]
     since: Instant,
     /// Whether the desired state confirms that the address has left this server.
     is_confirmed: bool,
 }
 
 /// The former holder of an address, to which this server forwards the packets of connections that began before the move.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Forwarding {
+    listener: Listener,
     speaker: Speaker,
-    address: Ipv4Addr,
     to: Mac,
+    #[serde(skip, default = "Instant::now")]
     since: Instant,
+    #[serde(skip)]
     checked: Option<Instant>,
+}
+
+impl Listener {
+    /// The name of an address's table. A server has only one address of its own.
+    fn table(self, prefix: &str, address: Ipv4Addr) -> String {
+        match self {
+            Self::Server => prefix.to_owned(),
+            Self::Service(..) => format!("{prefix}_{}", address.to_string().replace('.', "_")),
+        }
+    }
 }
 
 impl Former {
@@ -69,79 +123,154 @@ impl Former {
     }
 }
 
+impl Forwarding {
+    /// Whether the former holder has given up the address and still keeps its connections. It is asked when a check is due.
+    fn is_still_useful(&mut self, address: Ipv4Addr) -> bool {
+        if self.checked.unwrap_or(self.since).elapsed() < SKEW {
+            return true;
+        }
+        let is_first_check = self.checked.replace(Instant::now()).is_none();
+
+        // The kernel answers a probe without a sender address only for a local route, and not for a proxy entry.
+        let prober = match self.listener {
+            Listener::Server => Speaker { address: Ipv4Addr::UNSPECIFIED, ..self.speaker },
+            Listener::Service(..) => self.speaker,
+        };
+        let answers =
+            |speaker, target| arp::answers(speaker, address, target, self.to, ANSWER_TIME).unwrap_or(false);
+        let answers_probes = || (0..3).any(|_| answers(prober, arp::PROBE_TARGET));
+        // An interface without an address can send only requests that look like probes.
+        let still_claims = || !self.speaker.address.is_unspecified() && answers(self.speaker, arp::UNKNOWN);
+
+        self.since.elapsed() < FORWARD_TIME && answers_probes() && !(is_first_check && still_claims())
+    }
+}
+
 impl Handover {
-    /// The address that is still delivered here for its open connections.
-    pub(crate) fn kept(&self) -> Option<&OwnFloating> {
-        self.former.as_ref().map(|former| &former.own)
+    /// Adopts the moves that an earlier process has stored in `file`, which must not survive a reboot.
+    pub(crate) fn open(file: PathBuf) -> Self {
+        let stored = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
+        Self { file, ..stored.unwrap_or_default() }
+    }
+
+    fn store(&self) {
+        let text = serde_json::to_vec(self).expect("addresses and numbers have a form in JSON");
+        if let Err(error) = scp_host::file::replace(&self.file, &text) {
+            tracing::warn!(%error, "connections to moved addresses end with this process");
+        }
+    }
+
+    /// The addresses that have left, but are still delivered here for their open connections.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.formers.keys().copied()
+    }
+
+    pub(crate) fn keeps(&self, address: Ipv4Addr) -> bool {
+        self.formers.contains_key(&address)
+    }
+
+    /// The server's own floating IP, if it is kept.
+    pub(crate) fn kept_own(&self) -> Option<&OwnFloating> {
+        self.formers.values().find_map(|former| former.own.as_ref())
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        self.former.as_ref().is_some_and(Former::has_expired)
+        self.formers.values().any(Former::has_expired)
     }
 
-    /// Gives up the address, but keeps its open connections. If the kernel refuses the ARP filter for that,
-    /// they end with the move.
-    pub(crate) fn give_up(&mut self, own: OwnFloating, device: &str, is_confirmed: bool) {
-        match load(FORMER_TABLE, &former_rules(own.address, device, is_confirmed)) {
-            Ok(()) => self.former = Some(Former { own, since: Instant::now(), is_confirmed }),
-            Err(error) => tracing::warn!(%error, "connections to the router's address end with its move"),
+    /// Gives up an address, but keeps its open connections. `place` is `Here` if only another machine's announcement tells
+    /// of the move. If the kernel refuses the ARP filter, the connections end with the move.
+    pub(crate) fn give_up(&mut self, movable: &Movable, own: Option<OwnFloating>, place: Place) {
+        let Movable { address, listener, .. } = *movable;
+        if let Err(error) = load(&listener.table(FORMER_TABLE, address), &former_rules(movable, place)) {
+            return tracing::warn!(%error, %address, "connections to the address end with its move");
+        }
+
+        let former = Former { listener, own, since: Instant::now(), is_confirmed: place == Place::Moved };
+        self.formers.insert(address, former);
+        self.store();
+    }
+
+    /// Updates the moves from the desired state. Returns the kept addresses whose time is over. The caller must stop
+    /// delivering them, and then call [`Self::answer_again`].
+    pub(crate) fn follow(
+        &mut self,
+        place_of: impl Fn(Ipv4Addr, Listener) -> Place,
+    ) -> Vec<(Ipv4Addr, Listener)> {
+        self.retain_forwardings(|address, forwarding| place_of(address, forwarding.listener) != Place::Gone);
+
+        let mut ended = Vec::new();
+        for (address, former) in &mut self.formers {
+            let place = place_of(*address, former.listener);
+            former.is_confirmed |= place == Place::Moved;
+            if place == Place::Gone || former.has_expired() {
+                ended.push((*address, former.listener));
+            }
+        }
+        ended
+    }
+
+    /// Removes an address's ARP filter, including one that an earlier process left.
+    pub(crate) fn answer_again(&mut self, address: Ipv4Addr, listener: Listener) {
+        remove(&listener.table(FORMER_TABLE, address));
+        if self.formers.remove(&address).is_some() {
+            self.store();
         }
     }
 
-    /// Updates the handover from the desired state. Returns whether the caller must remove the route of an
-    /// address that is no longer [`Self::kept`], and then call [`Self::answer_again`].
-    pub(crate) fn follow(&mut self, own: Option<Ipv4Addr>, has_moved: impl Fn(Ipv4Addr) -> bool) -> bool {
-        let Some(former) = &mut self.former else { return false };
-        let address = former.own.address;
-        former.is_confirmed |= has_moved(address);
-        let is_over = former.has_expired() || !(own == Some(address) || has_moved(address));
-        self.former.take_if(|_| is_over).is_some()
-    }
-
-    /// Removes the ARP filter, including one that an earlier process left.
-    pub(crate) fn answer_again(&mut self) {
-        self.former = None;
-        remove(FORMER_TABLE);
-    }
-
-    /// Prepares to take over an address. Call it before the address is delivered here and announced.
-    pub(crate) fn take_over(&mut self, address: Ipv4Addr, device: &str, speaker: Speaker) {
-        self.stop_forwarding();
-        let start = || {
-            let holder = arp::holder(speaker, address, ANSWER_TIME, |_| true);
-            let Some(to) = holder.map_err(|error| NetworkError::arp(&error))? else { return Ok(None) };
-            let forwarding = Forwarding { speaker, address, to, since: Instant::now(), checked: None };
-            load(SUCCESSOR_TABLE, &successor_rules(&forwarding, device, &clients(address)?))?;
-            Ok::<_, NetworkError>(Some(forwarding))
-        };
-        self.forwarding = start().unwrap_or_else(|error| {
-            tracing::warn!(%error, "connections to the router's address end with its move");
-            None
+    /// Prepares to take over addresses of one interface. Call it before they are delivered here and announced.
+    pub(crate) fn take_over(&mut self, arriving: &[&Movable], speaker: Speaker) {
+        let addresses = arriving.iter().map(|movable| movable.address).collect();
+        let holders = arp::holders(speaker, &addresses, ANSWER_TIME).unwrap_or_else(|error| {
+            tracing::warn!(%error, "connections to moved addresses end, because their former holders are not found");
+            BTreeMap::new()
         });
-    }
 
-    /// Stops forwarding unless the former holder has given up the address and still keeps its connections.
-    pub(crate) fn check_former_holder(&mut self) {
-        let is_due = |it: &&mut Forwarding| it.checked.unwrap_or(it.since).elapsed() >= SKEW;
-        let Some(forwarding) = self.forwarding.as_mut().filter(is_due) else { return };
-        let Forwarding { speaker, address, to, since, checked } = *forwarding;
-        forwarding.checked = Some(Instant::now());
-        let answers = |speaker| {
-            arp::holder(speaker, address, ANSWER_TIME, |mac| mac == to).is_ok_and(|holder| holder.is_some())
-        };
-        let answers_probes =
-            || (0..3).any(|_| answers(Speaker { address: Ipv4Addr::UNSPECIFIED, ..speaker }));
-        // Check whether the former holder still answers ordinary ARP requests. Skip that if our interface has
-        // no address, because it can then send only ARP probes, which have no sender address.
-        let still_claims = || checked.is_none() && !speaker.address.is_unspecified() && answers(speaker);
-        if since.elapsed() >= KEEP_TIME || !answers_probes() || still_claims() {
-            self.stop_forwarding();
+        for movable in arriving {
+            let Movable { address, listener, .. } = **movable;
+            let table = listener.table(SUCCESSOR_TABLE, address);
+            self.forwardings.remove(&address);
+            let Some(&to) = holders.get(&address) else {
+                remove(&table);
+                continue;
+            };
+            let forwarding = Forwarding { listener, speaker, to, since: Instant::now(), checked: None };
+            match clients(movable).and_then(|own| load(&table, &successor_rules(movable, &forwarding, &own)))
+            {
+                Ok(()) => drop(self.forwardings.insert(address, forwarding)),
+                Err(error) => {
+                    tracing::warn!(%error, %address, "connections to the address end with its move");
+                    remove(&table);
+                }
+            }
         }
+        self.store();
     }
 
+    /// Stops forwarding to the former holders that no longer keep their connections.
+    pub(crate) fn check_former_holders(&mut self) {
+        self.retain_forwardings(|address, forwarding| forwarding.is_still_useful(address));
+    }
+
+    /// Stops all forwarding, including one for the server's own floating IP that an earlier process left.
     pub(crate) fn stop_forwarding(&mut self) {
-        self.forwarding = None;
+        self.retain_forwardings(|_, _| false);
         remove(SUCCESSOR_TABLE);
+    }
+
+    fn retain_forwardings(&mut self, mut stays: impl FnMut(Ipv4Addr, &mut Forwarding) -> bool) {
+        let before = self.forwardings.len();
+        self.forwardings.retain(|address, forwarding| {
+            let stays = stays(*address, forwarding);
+            if !stays {
+                remove(&forwarding.listener.table(SUCCESSOR_TABLE, *address));
+            }
+            stays
+        });
+
+        if self.forwardings.len() < before {
+            self.store();
+        }
     }
 }
 
@@ -160,15 +289,19 @@ fn remove(table: &str) {
     }
 }
 
-/// Builds the former holder's rules. `is_offered` means that no successor has announced the address yet.
-fn former_rules(address: Ipv4Addr, device: &str, is_offered: bool) -> String {
+/// Builds the former holder's rules. It goes on answering for a moved address until a successor announces it.
+fn former_rules(movable: &Movable, place: Place) -> String {
+    let Movable { address, device, .. } = movable;
     let offer = format!("elements = {{ {address} timeout {}s }};", SKEW.as_secs());
-    let offer = if is_offered { offer.as_str() } else { "" };
+    let offer = if place == Place::Moved { offer.as_str() } else { "" };
+    // The probe has its own rule, because `nft` 1.0 merges two `!=` of adjacent fields into one comparison.
+    let probe = names::mac(arp::PROBE_TARGET);
     format!(
         "set offered {{ type ipv4_addr; size 1; flags dynamic, timeout; {offer} }}
         chain arp_requests {{
             type filter hook ingress device \"{device}\" priority filter; policy accept;
             arp saddr ip {address} delete @offered {{ arp saddr ip }}
+            arp daddr ether {probe} accept
             arp daddr ip {address} arp saddr ip != 0.0.0.0 arp daddr ip != @offered drop
         }}
         "
@@ -178,9 +311,11 @@ fn former_rules(address: Ipv4Addr, device: &str, is_offered: bool) -> String {
 /// Builds the rules by which the address's new holder forwards older connections to the former holder. That
 /// server may forward them in turn, so each hop lowers the TTL to break loops. A timeout in the rules ends
 /// the forwarding even if this process does not.
-fn successor_rules(forwarding: &Forwarding, device: &str, clients: &[(SocketAddr, u16)]) -> String {
-    let Forwarding { speaker, address, to, .. } = forwarding;
-    let (from, to, seconds) = (names::mac(speaker.mac), names::mac(*to), KEEP_TIME.as_secs());
+fn successor_rules(movable: &Movable, forwarding: &Forwarding, clients: &[(SocketAddr, u16)]) -> String {
+    let Movable { address, device, .. } = movable;
+    let from = names::mac(forwarding.speaker.mac);
+    let to = names::mac(forwarding.to);
+    let seconds = FORWARD_TIME.as_secs();
     let clients: Vec<String> =
         clients.iter().map(|(it, port)| format!("{} . {} . {port}", it.ip(), it.port())).collect();
     let clients =
@@ -207,8 +342,15 @@ fn successor_rules(forwarding: &Forwarding, device: &str, clients: &[(SocketAddr
 
 /// The clients that are still connected to the address on this server, which held it a moment ago, each with
 /// the local port.
-fn clients(address: Ipv4Addr) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
-    let listing = tools::run("ss", &["--no-header", "--tcp", "--numeric", "src", &address.to_string()], "")?;
+fn clients(movable: &Movable) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
+    let sockets = match movable.listener {
+        Listener::Server => format!("src {}", movable.address),
+        Listener::Service(router, inner) => format!("--net {} src {inner}", names::namespace(router)),
+    };
+    let words: Vec<&str> =
+        ["--no-header", "--tcp", "--numeric"].into_iter().chain(sockets.split(' ')).collect();
+    let listing = tools::run("ss", &words, "")?;
+
     let connection = |line: &str| {
         let column = |number| line.split_whitespace().nth(number)?.parse::<SocketAddr>().ok();
         let (local, peer) = (column(3)?, column(4)?);

@@ -21,6 +21,9 @@
 //! Nothing else is translated: guests and their rules see the client's own address. The map from port to guest is the same on
 //! every node, so another entrance can continue connections that it has never seen.
 //!
+//! Connections to a service, such as a public database, end on the entrance instead. When their address moves, that node
+//! stands by and finishes them (see `handover`).
+//!
 //! # The server's own floating IP
 //! The application router listens at 0.0.0.0 in the node's namespace. The node whose desired state has `own` holds the address:
 //! ```text

@@ -128,6 +128,12 @@ impl Networks {
         self.behind(router, move || crate::conntrack::insert(&connections)).await
     }
 
+    /// Resets those of a migrated guest's connections that ended at the old node's router. The guest must be running.
+    pub async fn reset_local(&self, router: NetNumber, connections: String) -> Result<(), NetworkError> {
+        let failed = move |error: io::Error| NetworkError::namespace(&router.namespace(), &error);
+        self.behind(router, move || crate::conntrack::reset_local(&connections).map_err(failed)).await
+    }
+
     async fn behind<T: Send + 'static>(
         &self,
         router: NetNumber,

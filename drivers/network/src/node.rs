@@ -1,5 +1,7 @@
 //! The node's own namespace: firewall rules between guests and servers, transit link ends, and floating IPs.
 
+mod moves;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -22,8 +24,8 @@ use crate::{
     dnsmasq::Dnsmasq,
     driver,
     entries::{Entries, Verbs, changes, differences},
-    floating::{self, Claims, Ways},
-    handover::Handover,
+    floating::{self, Claims, Ordered, Ways},
+    handover::{Handover, Place},
     links::{self, Link, Links},
     names::{self, End},
     router,
@@ -57,6 +59,8 @@ pub(crate) struct NodeSide {
     resolver: Dnsmasq,
     /// The server's own floating IP in the last desired state.
     own: Option<OwnFloating>,
+    /// The floating IPs of services in the last desired state.
+    services: BTreeMap<Ipv4Addr, Ordered>,
     pub(crate) handover: Handover,
 }
 
@@ -72,6 +76,7 @@ impl NodeSide {
         };
         Self {
             resolver: Dnsmasq::new(driver::files(&config, "node")),
+            handover: Handover::open(config.run_dir.join("handover.json")),
             config,
             rules: Kept::new(Scope::Table),
             links: None,
@@ -82,7 +87,7 @@ impl NodeSide {
             found: Found::default(),
             held,
             own: None,
-            handover: Handover::default(),
+            services: BTreeMap::new(),
         }
     }
 
@@ -114,59 +119,15 @@ impl NodeSide {
         let found = Found::of(order, &rows, self.config.own_address);
         // Withdraw the server's own floating IP before its firewall rules are removed, or all of the server's
         // ports would be reachable at it.
-        let ordered = floating::ordered(order, &found.devices);
-        self.withdraw_own(order, |address| !ordered.contains_key(&address))?;
-        let gone: BTreeSet<_> =
-            self.claims.known().into_iter().filter(|old| !ordered.contains_key(old)).collect();
-        if !gone.is_empty() {
-            let proxies = seen::proxies(&gone)?;
-            tools::batch("ip", &changes(Verbs::NEIGHBOUR, &BTreeMap::new(), &proxies))?;
-        }
+        self.withdraw(order, &found.devices)?;
         let opened = match order.routers.is_empty() {
             true => BTreeSet::new(),
             false => uplinks::open_up(&self.config, &rows, &found.devices)?,
         };
-        let own = order.own.as_ref().or(self.handover.kept()).cloned();
+        let own = order.own.as_ref().or(self.handover.kept_own()).cloned();
         let around = Surroundings { opened, own, ..surroundings(&self.config, order, &rows) };
         let is_touched = self.rules.ensure(&rules::node::rules(&around), Since::Unknown)?;
         Ok(if is_touched { vec!["rules of the node were changed".into()] } else { vec![] })
-    }
-
-    /// Stops delivering the server's own floating IP if it is no longer desired, unless it has moved and its
-    /// open connections are being kept.
-    fn withdraw_own(
-        &mut self,
-        order: &NodeNetwork,
-        is_elsewhere: impl Fn(Ipv4Addr) -> bool,
-    ) -> Result<(), NetworkError> {
-        let has_moved =
-            |address| order.own.is_none() && order.floating.contains(&address) && is_elsewhere(address);
-        if let Some(address) = self.own.as_ref().map(|own| own.address).filter(|it| has_moved(*it)) {
-            self.give_up(address, true);
-        }
-        self.own.clone_from(&order.own);
-        let address = order.own.as_ref().map(|own| own.address);
-        let has_ended = self.handover.follow(address, has_moved);
-        let mut locals = seen::locals()?;
-        for address in
-            address.filter(|_| !has_ended).into_iter().chain(self.handover.kept().map(|own| own.address))
-        {
-            locals.remove(&floating::local_route(address));
-        }
-        tools::batch("ip", &changes(Verbs::ROUTE, &Entries::new(), &locals))?;
-        if has_ended || !locals.is_empty() && self.handover.kept().is_none() {
-            self.handover.answer_again();
-        }
-        Ok(())
-    }
-
-    /// Starts handing the address over to another server, if it is the server's own floating IP and this node answers ARP for it.
-    fn give_up(&mut self, address: Ipv4Addr, is_confirmed: bool) {
-        let own = self.own.as_ref().filter(|own| own.address == address);
-        let claim = self.claims.answered().find(|(answered, _)| *answered == address);
-        if let Some((own, (_, ordered))) = own.zip(claim) {
-            self.handover.give_up(own.clone(), &ordered.device, is_confirmed);
-        }
     }
 
     /// Configures the node's ends of its routers' transit links, and the floating IPs that lead to them.
@@ -178,7 +139,7 @@ impl NodeSide {
         let rows = seen::links()?;
         let mut found = Found::of(order, &rows, self.config.own_address);
         let mut wanted = Links::default();
-        let has_own = order.own.is_some() || self.handover.kept().is_some();
+        let has_own = order.own.is_some() || self.handover.kept_own().is_some();
         if !routers.is_empty() || has_own || uplinks::has_vlan_in_use(order) {
             wanted.links = found.vlans.clone();
         }
@@ -218,7 +179,7 @@ impl NodeSide {
         // Claim the floating IPs first, so that their takeover does not wait for the DNS resolver's health check.
         let claimed = self.claim(order);
         repairs.extend(self.ensure_resolver()?);
-        self.handover.check_former_holder();
+        self.handover.check_former_holders();
         repairs.extend(claimed?);
         refused.map_or_else(|| self.found.check(order), Err)?;
         own_device.as_deref().map_or(Ok(()), uplinks::check_arp)?;
@@ -244,7 +205,8 @@ impl NodeSide {
         if ordered.is_empty() && known.is_empty() && self.ways == Some(Ways::default()) {
             return Ok(vec![]);
         }
-        let ours: BTreeSet<_> = known.into_iter().chain(ordered.keys().copied()).collect();
+        let ours: BTreeSet<_> =
+            known.into_iter().chain(ordered.keys().copied()).chain(self.handover.kept()).collect();
         let seen = seen::ways(&ours)?;
         let held = addresses(&seen);
         let doubtful = self.claims.doubtful(&ordered, &held, self.ways.is_none());
@@ -271,8 +233,8 @@ impl NodeSide {
             return Ok(());
         }
         tracing::warn!(%address, "another machine has this floating address; this node no longer answers for it");
-        let seen = seen::ways(&self.claims.known())?;
-        self.give_up(address, false);
+        let seen = seen::ways(&self.claims.known().into_iter().chain(self.handover.kept()).collect())?;
+        self.give_up(address, Place::Here);
         self.claims.lose(address);
         self.remember()?;
         self.answer(&seen).map(drop)
@@ -281,10 +243,9 @@ impl NodeSide {
     /// Installs the routes before claiming the addresses, so that a client that gets an ARP reply can reach
     /// the guest.
     fn answer(&mut self, seen: &Ways) -> Result<Vec<String>, NetworkError> {
-        let kept = self.handover.kept().map(|own| own.address);
-        self.take_over_own(seen)?;
-        let wanted =
-            Ways::of(&self.claims, self.handover.kept(), &self.uplinks, &self.found.devices, &self.routers);
+        let before = self.answered_in(seen);
+        self.take_over(&before)?;
+        let wanted = Ways::of(&self.claims, &self.kept(), &self.uplinks, &self.found.devices, &self.routers);
         let mut repairs = Vec::new();
         if let Some(done) = self.ways.take() {
             repairs.extend(differences(
@@ -310,34 +271,21 @@ impl NodeSide {
             .into_iter()
             .partition(|line| line.starts_with(Verbs::ROUTE.remove));
         tools::batch("ip", &[gone, gone_locals, routes, rules, new, new_locals].concat())?;
-        let (mut before, mut now) = (addresses(seen), addresses(&wanted));
-        before.retain(|address| Some(*address) != kept);
-        now.retain(|address| self.handover.kept().is_none_or(|own| own.address != *address));
+        let now = self.answered_in(&wanted);
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
         self.hold(&now, &taken)?;
         // Delete the tracked connections, because packets that arrived before the route existed have left
-        // entries that lead nowhere.
-        conntrack::delete_to(&before.symmetric_difference(&now).copied().collect())?;
+        // entries that lead nowhere. Those to a service stay, so that a local client still hears from its former holder.
+        let changed =
+            before.symmetric_difference(&now).filter(|address| !self.services.contains_key(*address));
+        conntrack::delete_to(&changed.copied().collect())?;
         self.ways = Some(wanted);
         Ok(repairs)
     }
 
-    /// If this node is about to claim the server's own floating IP, prepares to forward existing connections
-    /// to the address's former holder.
-    fn take_over_own(&mut self, seen: &Ways) -> Result<(), NetworkError> {
-        let own = self.own.as_ref().map(|own| own.address);
-        let Some((address, ordered)) = self.claims.answered().find(|(address, _)| Some(*address) == own)
-        else {
-            return Ok(());
-        };
-        if self.handover.kept().is_none() && seen.locals.contains_key(&floating::local_route(address)) {
-            return Ok(());
-        }
-        if let Some(speaker) = uplinks::speaker(&ordered.device, &seen::links()?, self.config.own_address) {
-            self.handover.take_over(address, &ordered.device, speaker);
-        }
-        self.handover.answer_again();
-        Ok(())
+    /// The addresses for which these entries make the node answer every ARP request.
+    fn answered_in(&self, ways: &Ways) -> BTreeSet<Ipv4Addr> {
+        addresses(ways).into_iter().filter(|address| !self.handover.keeps(*address)).collect()
     }
 
     /// Announces the newly `taken` addresses by ARP, and records all held ones for the task that listens for

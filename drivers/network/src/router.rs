@@ -181,7 +181,7 @@ impl LiveRouter {
         // Check whether another node may have been forwarding this router's ports. Connections that came
         // through that node have conntrack entries here, which would conflict with new ones.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
-        let moved = moved(self.order.as_ref().map_or(&order.floating, |old| &old.floating), &order.floating);
+        let moved = moved(self.order.as_ref().unwrap_or(order), order);
         let kept = &mut self.rules;
         inside(self.number, &self.namespace, || {
             let is_touched = kept.ensure(&wanted, since)?;
@@ -416,13 +416,17 @@ fn clear_taps(taps: &BTreeSet<String>, steps: &[String]) -> Result<(), NetworkEr
     }
 }
 
-/// Returns the floating IPs whose target has changed.
-fn moved(old: &[Floating], new: &[Floating]) -> BTreeSet<Ipv4Addr> {
-    let only = |one: &[Floating], other: &[Floating]| {
-        let only: Vec<_> = one.iter().filter(|floating| !other.contains(floating)).cloned().collect();
-        only.into_iter().map(|floating| floating.address)
+/// Returns the floating IPs whose target has changed. A service's address still has its target when this node gains or loses
+/// its duty, so the guests' connections to it continue.
+fn moved(old: &Router, new: &Router) -> BTreeSet<Ipv4Addr> {
+    let only = |one: &Router, other: &Router| -> Vec<Ipv4Addr> {
+        let is_in_other =
+            |address: &Ipv4Addr| other.floating.iter().any(|floating| floating.address == *address);
+        let changed = one.floating.iter().filter(|floating| !other.floating.contains(floating));
+        let addresses = changed.map(|floating| floating.address);
+        addresses.filter(|address| !one.duties.contains_key(address) || is_in_other(address)).collect()
     };
-    only(old, new).chain(only(new, old)).collect()
+    only(old, new).into_iter().chain(only(new, old)).collect()
 }
 
 fn inside<T: Send>(

@@ -2,16 +2,26 @@
 
 mod lab;
 
-use std::io::Read;
+use std::{
+    io::{ErrorKind, Read, Write},
+    net::{IpAddr, TcpListener, TcpStream},
+    time::Duration,
+};
 
 use lab::{
     Guest, Lab, Pings,
     tenants::{Port, Tenants, ipv4, range, uplink},
     until,
 };
-use scp_model::network::node::{Floating, Forward, ForwardProtocol, LeadsTo, Protocol, Rule, Source, Uplink};
+use scp_model::network::node::{
+    Floating, Forward, ForwardProtocol, LeadsTo, NetNumber, Protocol, Rule, Source, Uplink,
+};
+use scp_network::{namespace::Namespace, router_namespace};
 
 const ADDRESS: &str = "10.77.0.200";
+/// The inner address of a service, such as a database.
+const SERVICE: &str = "10.0.0.9";
+const ROUTER: NetNumber = NetNumber(1);
 /// Number of times that the floating IP moves between guests.
 const MOVES: usize = 15;
 /// An address beyond the servers' gateway.
@@ -179,6 +189,105 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
             assert!(heard.is_ok(), "{} listens at {port} by node {entrance}", guest.name);
         }
         before = entrance;
+    }
+}
+
+fn with_service_on(node: usize, tenants: &Tenants) -> Tenants {
+    let forward = Forward { protocol: ForwardProtocol::Tcp, port: 5432, to: ipv4(SERVICE), to_port: 5432 };
+    Tenants { service: Some((node, floating(LeadsTo::Forwards(vec![forward])))), ..tenants.clone() }
+}
+
+fn service_listener(lab: &Lab, node: usize) -> TcpListener {
+    lab.nodes[node].run(|_| async {
+        let router = Namespace::open(&router_namespace(ROUTER)).expect("the node has the router");
+        router.run(|| TcpListener::bind((SERVICE, 5432))).expect("root may enter").expect("the port is free")
+    })
+}
+
+/// Returns the client's end of a new connection, and the listener's.
+fn connect(client: &Guest, address: &str, listener: &TcpListener) -> [TcpStream; 2] {
+    let client = client.listen(address, 5432);
+    listener.set_nonblocking(true).expect("it is a socket");
+    let mut accepted = None;
+    until("the expected node accepts", || {
+        accepted = listener.accept().ok();
+        accepted.is_some()
+    });
+
+    let (server, _) = accepted.expect("it has accepted");
+    server.set_read_timeout(client.read_timeout().expect("has one")).expect("is above zero");
+    [client, server]
+}
+
+fn exchange(ends: &[TcpStream; 2]) {
+    for (mut from, mut to) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
+        from.write_all(&[7; 9000]).expect("the connection is open");
+        to.read_exact(&mut [0; 9000]).expect("the data arrives");
+    }
+}
+
+#[test]
+fn connections_to_a_service_survive_the_moves_of_its_address() {
+    let (mut lab, tenants, world) = town();
+    lab.apply(&with_service_on(0, &tenants));
+    let listeners = [0, 1, 2].map(|node| service_listener(&lab, node));
+    let mut connections = vec![connect(&world, ADDRESS, &listeners[0])];
+
+    // `nodes` is the order in which the nodes learn of a move, with the former holder first or last.
+    for (holder, nodes) in [(1, [0, 1, 2]), (0, [0, 2, 1]), (2, [2, 0, 1]), (1, [2, 1, 0])] {
+        for node in nodes {
+            assert_eq!(lab.apply_to(node, &with_service_on(holder, &tenants)), Vec::<String>::new());
+            connections.iter().for_each(exchange);
+        }
+        world.ip("neigh flush all");
+        connections.push(connect(&world, ADDRESS, &listeners[holder]));
+    }
+
+    // New processes continue the handover, also when they are due to check the former holders.
+    lab.nodes.iter_mut().for_each(lab::Node::restart);
+    scp_servers::pause(Duration::from_secs(6));
+    lab.apply(&with_service_on(1, &tenants));
+    connections.iter().for_each(exchange);
+
+    lab.apply(&tenants);
+    for node in 0..3 {
+        assert!(!lab.on_server(node, "nft list tables").contains("netdev"));
+        assert_eq!(lab.ip(node, "neigh show proxy"), "");
+    }
+}
+
+#[test]
+fn a_migrated_guest_that_waits_for_its_old_node_is_reset() {
+    let (lab, tenants, _world) = town();
+    let mut tenants = with_service_on(2, &tenants);
+    lab.apply(&tenants);
+    let guest = lab.guest(tenants.port("a1"));
+    guest.configure(&tenants);
+    let [client, _service] = connect(&guest, SERVICE, &service_listener(&lab, 0));
+
+    // A load balancer connects from the router.
+    let member = guest.inside(|| TcpListener::bind(("0.0.0.0", 80))).expect("the port is free");
+    let address = IpAddr::from(ipv4(&tenants.addresses("a1")[0]));
+    let _balancer = lab.nodes[0].run(|networks| async move {
+        networks.connect(ROUTER, (address, 80).into()).await.expect("it listens").into_std()
+    });
+    let (server, _) = member.accept().expect("it has connected");
+    server.set_read_timeout(client.read_timeout().expect("has one")).expect("is above zero");
+
+    let tracked = lab.nodes[0].run(|networks| async move { networks.tracked(ROUTER, vec![address]).await });
+    let tracked = tracked.expect("conntrack is installed");
+    tenants.port_mut("a1").node = 1;
+    lab.apply(&tenants);
+    guest.ip("link del eth0");
+    lab.boot(&guest, tenants.port("a1"));
+    guest.configure(&tenants);
+    lab.nodes[1].run(|networks| async move {
+        networks.track(ROUTER, tracked.clone()).await.expect("they are inserted");
+        networks.reset_local(ROUTER, tracked).await.expect("segments are sent");
+    });
+
+    for mut end in [client, server] {
+        assert_eq!(end.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
     }
 }
 

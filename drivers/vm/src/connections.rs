@@ -44,6 +44,9 @@ pub trait Connections: Send + Sync + 'static {
     /// idle connections.
     async fn track(&self, _vm: VmId, _connections: &str) {}
 
+    /// Resets those of the tracked connections that ended on the source, such as a database's. The guest must be connected.
+    async fn reset_lost(&self, _vm: VmId, _connections: &str) {}
+
     /// Bytes that the guest received and sent.
     async fn traffic(&self, vm: VmId) -> (u64, u64);
 

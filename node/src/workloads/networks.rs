@@ -282,6 +282,17 @@ impl TenantNetworks {
         self.driver.plug(port).await
     }
 
+    /// Splits a migrated guest's tracked connections by router, once its ports are configured.
+    async fn by_router(&self, vm: VmId, connections: &str) -> BTreeMap<NetNumber, String> {
+        let ports = self.ports("restoring connections", vm).await.unwrap_or_default();
+        let lines_of = |port: &Port| {
+            let prefix = format!("{} ", port.router.0);
+            let lines = connections.split_inclusive('\n').filter_map(|line| line.strip_prefix(&prefix));
+            (port.router, lines.collect::<String>())
+        };
+        ports.iter().map(lines_of).filter(|(_, lines)| !lines.is_empty()).collect()
+    }
+
     /// Returns a local VM's ports, once they have been configured.
     async fn ports(&self, doing: &str, vm: VmId) -> Result<Vec<Port>, DriverError> {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -424,15 +435,17 @@ impl Connections for TenantNetworks {
     }
 
     async fn track(&self, vm: VmId, connections: &str) {
-        let ports = self.ports("restoring connections", vm).await.unwrap_or_default();
-        for router in ports.iter().map(|port| port.router).collect::<BTreeSet<_>>() {
-            let prefix = format!("{} ", router.0);
-            let lines: String =
-                connections.split_inclusive('\n').filter_map(|it| it.strip_prefix(&prefix)).collect();
-            if !lines.is_empty()
-                && let Err(error) = self.driver.track(router, lines).await
-            {
+        for (router, lines) in self.by_router(vm, connections).await {
+            if let Err(error) = self.driver.track(router, lines).await {
                 tracing::warn!(%vm, %error, "not all connections of a migrated guest are tracked");
+            }
+        }
+    }
+
+    async fn reset_lost(&self, vm: VmId, connections: &str) {
+        for (router, lines) in self.by_router(vm, connections).await {
+            if let Err(error) = self.driver.reset_local(router, lines).await {
+                tracing::warn!(%vm, %error, "a migrated guest was not told of its lost connections");
             }
         }
     }

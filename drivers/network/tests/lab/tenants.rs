@@ -12,8 +12,8 @@ use scp_model::{
         egress::{Allowance, CONNECTIONS_MAX, Tenant},
         lan::Lan,
         node::{
-            DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy, PortFilter,
-            Protocol, RemotePort, Router, Rule, Segment, Source, Subnet, Uplink,
+            DnsName, Duty, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy,
+            PortFilter, Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet, Uplink,
         },
         options::{StaticRoute, SubnetOptions},
     },
@@ -59,6 +59,8 @@ pub struct Tenants {
     /// The index of the node that forwards ports (the entrance), and the floating IPs that have those ports.
     /// Only for cities with one router.
     pub forwarded: Option<(usize, Vec<Floating>)>,
+    /// The node that answers for a service's floating IP, and that address. All other nodes stand by.
+    pub service: Option<(usize, Floating)>,
     /// The address that leads to a server itself, and the node that holds it.
     pub own: Option<(usize, OwnFloating)>,
     pub closed: BTreeSet<u32>,
@@ -179,6 +181,7 @@ impl Tenants {
         let is_entrance = self.forwarded.as_ref().is_some_and(|(entrance, _)| *entrance == node);
         let is_here = |router: u32| {
             is_entrance
+                || self.service.is_some()
                 || self.ports.iter().any(|port| port.node == node && self.network(port).router == router)
         };
         let routers: BTreeSet<u32> = self.networks.iter().map(|network| network.router).collect();
@@ -197,12 +200,31 @@ impl Tenants {
             server_addresses: BTreeSet::new(),
             platform_ports: PLATFORM_PORTS.into(),
             members: others.map(|(_, address)| *address).collect(),
-            routers: routers.map(|router| (NetNumber(router), self.router(router, node, servers))).collect(),
+            routers: routers
+                .map(|router| {
+                    (NetNumber(router), self.with_service(self.router(router, node, servers), node))
+                })
+                .collect(),
             uplinks: self.uplinks.clone(),
             floating: self.addresses_outside().chain(self.own.iter().map(|(_, own)| own.address)).collect(),
             own: self.own.clone().filter(|(holder, _)| *holder == node).map(|(_, own)| own),
             ..NodeNetwork::default()
         }
+    }
+
+    fn with_service(&self, mut router: Router, node: usize) -> Router {
+        let Some((active, floating)) = &self.service else { return router };
+        router.duties.insert(floating.address, if *active == node { Duty::Active } else { Duty::Standby });
+        router.floating.push(floating.clone());
+
+        let segment = router.segments.values_mut().next().expect("routers have networks");
+        segment.services.extend(floating.forwards().iter().map(|forward| Service {
+            address: forward.to.into(),
+            first_port: forward.port,
+            last_port: forward.port,
+            outside: [range("0.0.0.0/0")].into(),
+        }));
+        router
     }
 
     fn addresses_outside(&self) -> impl Iterator<Item = Ipv4Addr> {

@@ -142,12 +142,17 @@ impl Libvirt {
         resume: impl Future<Output = Result<(), DriverError>>,
     ) -> Result<(), DriverError> {
         let (dir, connections) = (Directory::of(order.epoch), &self.config.connections);
+        let tracked = fs::read_to_string(dir.connections()).unwrap_or_default();
         let connect = async {
-            connections.track(order.vm, &fs::read_to_string(dir.connections()).unwrap_or_default()).await;
+            connections.track(order.vm, &tracked).await;
             connections.connect(order.vm).await
         };
         let (resumed, connected) = tokio::join!(resume, connect);
-        resumed.and(connected).map(|()| dir.remove())
+        resumed.and(connected)?;
+
+        connections.reset_lost(order.vm, &tracked).await;
+        dir.remove();
+        Ok(())
     }
 
     pub(super) async fn freeze_unless_sent(&self, vm: VmId) -> Option<FrozenGuest> {

@@ -340,7 +340,7 @@ impl Reader {
             let is_spare = self.has_several_servers
                 && location.path == "/"
                 && directive.block.iter().any(Directive::is_denial);
-            if let Some((rule, admits)) = location_restriction(&directive.block).filter(|_| !is_spare) {
+            if !is_spare && let Some((rule, admits)) = location_restriction(&directive.block) {
                 self.found.push((rule, scope(&siblings, place, paths, admits)));
             }
         }

@@ -149,8 +149,12 @@ impl Plan<'_> {
                 saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
             let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
                 && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
-            let ticket = city.ticket.filter(|_| *own < completed || is_late || has_new_key);
-            city.ticket = ticket.map(|it| BackupTicket { turn: completed, ..it });
+
+            city.ticket = if *own < completed || is_late || has_new_key {
+                city.ticket.map(|ticket| BackupTicket { turn: completed, ..ticket })
+            } else {
+                None
+            };
         }
         Some(city)
     }

@@ -35,7 +35,8 @@ const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
 pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
     let mails = Arc::new(Semaphore::new(MAILS_MAX));
     for listener in instance.network.listen_at_localhost(PORT)? {
-        let (instance, mails) = (instance.clone(), mails.clone());
+        let instance = instance.clone();
+        let mails = mails.clone();
         net::serve(listener, SESSIONS_MAX, move |stream| {
             Session::new(instance.clone(), mails.clone(), stream).run()
         });
@@ -188,7 +189,9 @@ impl Queue for Instance {
         if city::read(self).mail.is_none() {
             return Err(temporary(NO_RELAY.into()));
         }
-        let (spool, key) = (Spool::new(&self.spec.config), self.spec.order.key);
+
+        let spool = Spool::new(&self.spec.config);
+        let key = self.spec.order.key;
         for _ in 0..QUEUE_WITHIN_S {
             if spool.key_file(key.app).exists() {
                 break;

@@ -354,7 +354,7 @@ fn through_trash(rng: &mut SplitMix, kind: Kind, id: ResourceId) -> Vec<Command>
     vec![
         Command::SetTrashRetention(SetTrashRetention { project: HOME, retention_s: rng.between(5, 60) }),
         Command::SetProtection(SetProtection { subject, is_protected: rng.chance(200) }),
-        Command::MoveToTrash(MoveToTrash { subject }),
+        Command::MoveToTrash(MoveToTrash::new(subject)),
         Command::RestoreFromTrash(RestoreFromTrash { subject, name: None }),
     ]
 }

@@ -255,7 +255,7 @@ impl Ledger {
         self.vms.remove(&vm);
         // VMs with odd numbers have a volume, and most of them go to the trash.
         match vm.0.as_u128() % 8 {
-            0 | 1 | 3 | 5 => Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm) }),
+            0 | 1 | 3 | 5 => Command::MoveToTrash(MoveToTrash::new(Subject::Vm(vm))),
             _ => Command::DeleteVm(DeleteVm { vm }),
         }
     }
@@ -381,7 +381,7 @@ impl Ledger {
             Command::DeleteVm(delete) => {
                 self.deleted.insert(delete.vm);
             }
-            Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm) }) => {
+            Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm), .. }) => {
                 self.deleted.insert(*vm);
                 self.trashed.push(*vm);
             }

@@ -212,7 +212,22 @@ impl<'a> Round<'a> {
         // continue, because the driver enforces its timeout.
         let has_time =
             self.now.since_ms(since) < REMOVAL_STRICT_MS || self.memory.is_in_flight(id, Op::waits_for_guest);
-        (runs && has_data && has_time).then(|| crate::vm::stop(self.state, vm, epoch))
+
+        if !runs || !has_time {
+            None
+        } else if has_data {
+            Some(crate::vm::stop(self.state, vm, epoch))
+        } else {
+            self.shuts_down_for_trash(vm).then(|| crate::vm::stop_for_trash(self.state, vm, epoch))
+        }
+    }
+
+    /// Whether a VM is being deleted without force, and the trash will keep one of its disks.
+    fn shuts_down_for_trash(&self, vm: &Vm) -> bool {
+        // Below level 5, a deletion cannot be marked as forced.
+        let is_forced = vm.control.is_stop_forced || self.state.level < Level::FIFTH;
+        let is_kept = vm.is_deleting() && vm.goes_to_trash && !self.state.is_being_erased(vm.spec.project);
+        is_kept && !is_forced && self.state.volumes_of(vm.id).next().is_some()
     }
 
     /// Whether a VM that is being deleted has volumes that are not deleted with it.

@@ -33,6 +33,12 @@ use scp_model::{
 };
 use scp_state::State;
 
+/// The longest that a deletion waits for a guest whose disks all go to the trash.
+const TRASH_GRACE_MS: u64 = 30_000;
+/// A guest that writes nothing for this long after the request is taken to ignore it. The driver has
+/// pressed the power button twice by then, and asked the guest agent.
+const TRASH_REACTION_MS: u64 = 5_000;
+
 /// The action that a VM placed on this node needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {
@@ -177,15 +183,34 @@ fn grace_ms(state: &State, vm: &Vm) -> u64 {
 }
 
 pub(crate) fn stop(state: &State, vm: &Vm, epoch: Epoch) -> Op {
-    Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: grace_ms(state, vm) }
+    Op::StopVm {
+        vm: vm.id,
+        epoch,
+        generation: vm.generation,
+        grace_ms: grace_ms(state, vm),
+        reaction_ms: None,
+    }
+}
+
+/// Gives a deleted guest a short time to leave clean disks in the trash.
+pub(crate) fn stop_for_trash(state: &State, vm: &Vm, epoch: Epoch) -> Op {
+    Op::StopVm {
+        vm: vm.id,
+        epoch,
+        generation: vm.generation,
+        grace_ms: grace_ms(state, vm).min(TRASH_GRACE_MS),
+        reaction_ms: Some(TRASH_REACTION_MS),
+    }
 }
 
 pub(crate) fn power_off(state: &State, vm: &Vm, epoch: Epoch) -> Op {
     match vm.control.task == Some(VmTask::HardReboot) {
-        true => Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0 },
+        true => Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0, reaction_ms: None },
         // Pass generation 0 to leave the VM's recorded generation unchanged. The new spec counts as applied
         // only once the VM starts with the new hardware.
-        false => Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: grace_ms(state, vm) },
+        false => {
+            Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: grace_ms(state, vm), reaction_ms: None }
+        }
     }
 }
 

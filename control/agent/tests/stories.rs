@@ -310,7 +310,7 @@ impl Story {
                     false => format!("{told} with {} MiB of memory", order.resources.memory_mib),
                 }
             }
-            Op::StopVm { vm, epoch: e, generation, grace_ms } => {
+            Op::StopVm { vm, epoch: e, generation, grace_ms, .. } => {
                 format!("stop vm {} generation {generation} within {grace_ms} ms", epoch(*vm, *e))
             }
             Op::RebootVm { vm, epoch: e, reboots, .. } => {

@@ -5,10 +5,11 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
+    Command, DiskId, Epoch, EventKind, Fact, Kind, Level, Op, Report, ResourceId, ResourceKey, Resources,
+    Subject, Unit, VmId,
     command::{
         AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateVm, DeleteVm, DrainNode,
-        EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
+        EvacuateVm, MoveToTrash, RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
@@ -177,6 +178,33 @@ fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
     town.lead(Command::ControlVm(Box::new(force))).expect("it is powered off");
     let cancelled = agent.plan(&town.state, Standing::CaughtUp, town.now).cancelled;
     assert_eq!(cancelled, [OpSubject::Unit(Unit::Vm(WEB))]);
+}
+
+#[test]
+fn a_deleted_guest_gets_a_short_time_to_shut_down_for_the_trash_unless_it_is_forced() {
+    for is_forced in [false, true] {
+        let mut town = town();
+        for level in [Level::THIRD, Level::FOURTH, Level::FIFTH] {
+            town.rise_to(level.0);
+        }
+        let mut agent = Agent::new(town.node("n1"));
+        agent.observed(observed(&town, 0));
+        let root = town.state.root_of(WEB).expect("its disk is a volume");
+        let basis = town.state.resources[&ResourceKey { kind: Kind::Volume, id: DATA }].generation;
+        let detach = ChangeResource { id: DATA, basis, spec: Spec::Volume(Volume::new(2048, 1)) };
+        town.lead(Command::ChangeResource(Box::new(detach))).expect("it is detached");
+
+        let delete = MoveToTrash { subject: Subject::Vm(WEB), is_forced };
+        town.lead(Command::MoveToTrash(delete)).expect("it is deleted");
+        let ops = plan(&mut agent, &town);
+        assert!(!closes(&ops, root), "{ops:?}");
+
+        match about_web(&ops) {
+            Some(Op::StopVm { grace_ms: 30_000, reaction_ms: Some(5_000), .. }) if !is_forced => {}
+            Some(Op::RemoveVm { .. }) if is_forced => {}
+            other => panic!("{other:?}"),
+        }
+    }
 }
 
 #[test]

@@ -30,8 +30,9 @@ pub enum Op {
     /// Ensures that the VM is defined and running as specified. A paused VM resumes, unless it is to be
     /// paused. A running VM keeps running, and gains or loses disks and NICs.
     EnsureVm(Box<EnsureVm>),
-    /// Ensures that the VM is defined and not running: ACPI shutdown first, forced after `grace_ms`.
-    StopVm { vm: VmId, epoch: Epoch, generation: u64, grace_ms: u64 },
+    /// Ensures that the VM is defined and not running: ACPI shutdown first, forced after `grace_ms`. With
+    /// `reaction_ms`, it is forced that early if the guest has not written to its root disk by then.
+    StopVm { vm: VmId, epoch: Epoch, generation: u64, grace_ms: u64, reaction_ms: Option<u64> },
     /// Restart the guest in place: stop it as `StopVm` does, then start it.
     RebootVm { vm: VmId, epoch: Epoch, generation: u64, reboots: u64, grace_ms: u64 },
     /// Removes everything of the VM at or below this epoch: process, definition and disk.

@@ -95,7 +95,7 @@ fn a_shared_spec_is_written_as_a_plain_one() {
 fn ops_on_one_vm_have_one_subject() {
     let (vm, epoch, generation) = (VmId::from_u128(7), Epoch(1), 1);
     let ops = [
-        Op::StopVm { vm, epoch, generation, grace_ms: 1 },
+        Op::StopVm { vm, epoch, generation, grace_ms: 1, reaction_ms: None },
         Op::RebootVm { vm, epoch, generation, reboots: 1, grace_ms: 1 },
         Op::RemoveVm { vm, epoch },
     ];

@@ -44,7 +44,7 @@ fn create_and_delete(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {
         _ => !town.state.storage.databases[&key.id].members.is_empty(),
     };
     assert!(is_placed, "{key} found no room");
-    town.lead(Command::MoveToTrash(MoveToTrash { subject: Subject::Resource(key) })).expect("it is unused");
+    town.lead(Command::MoveToTrash(MoveToTrash::new(Subject::Resource(key)))).expect("it is unused");
     key
 }
 

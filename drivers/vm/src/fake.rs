@@ -395,7 +395,7 @@ impl Driver for Fake {
         };
         match op {
             Op::EnsureVm(order) => foreign(order.vm).and_then(|()| self.ensure(order)),
-            Op::StopVm { vm, epoch, generation, grace_ms: _ } => {
+            Op::StopVm { vm, epoch, generation, .. } => {
                 foreign(*vm).and_then(|()| self.stop(*vm, *epoch, *generation))
             }
             Op::RebootVm { vm, epoch, generation, reboots, .. } => {

@@ -178,7 +178,7 @@ async fn type_in(driver: &dyn Hypervisor, vm: VmId, keys: &[u8]) {
 
 fn stop(vm: VmId, grace: Duration) -> Op {
     let grace_ms = u64::try_from(grace.as_millis()).expect("a grace is short");
-    Op::StopVm { vm, epoch: EPOCH, generation: 2, grace_ms }
+    Op::StopVm { vm, epoch: EPOCH, generation: 2, grace_ms, reaction_ms: None }
 }
 
 async fn starting_twice_is_starting_once(world: &mut dyn World, driver: &dyn Hypervisor) {
@@ -221,7 +221,7 @@ async fn a_lower_epoch_is_refused_and_changes_nothing(world: &mut dyn World, dri
     let epoch = Epoch(EPOCH.0 - 1);
     for op in [
         Op::EnsureVm(Box::new(world.order(vm, epoch, Guest::Obedient))),
-        Op::StopVm { vm, epoch, generation: 9, grace_ms: 0 },
+        Op::StopVm { vm, epoch, generation: 9, grace_ms: 0, reaction_ms: None },
         Op::RebootVm { vm, epoch, generation: 9, reboots: 9, grace_ms: 0 },
         Op::RemoveVm { vm, epoch },
     ] {

@@ -243,7 +243,7 @@ fn a_vm_survives_the_removal_of_its_image_and_waits_for_one_that_is_missing() {
         let owner = std::os::unix::fs::MetadataExt::uid(&fs::metadata(&base).expect("it is there"));
         assert_eq!(owner, 0, "what many VMs stand on is not given to QEMU's user");
         fs::remove_file(base).expect("it is there");
-        let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: 0 };
+        let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: 0, reaction_ms: None };
         driver.carry_out(&stop).await.expect("stops");
         driver.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect("starts from its own link");
         let missing = EnsureVm { vm: VmId::from_u128(0x204), ..order };
@@ -276,6 +276,23 @@ fn an_interrupted_reboot_is_repeated() {
 }
 
 #[test]
+fn a_guest_that_does_not_react_is_switched_off_before_its_grace_period_ends() {
+    on_a_server("a_guest_that_does_not_react_is_switched_off_before_its_grace_period_ends", || async {
+        let world = RealWorld::new().await;
+        let driver = world.connect().await;
+        let vm = VmId::from_u128(0x21f);
+        let order = world.order(vm, Epoch(1), Guest::Stubborn);
+        driver.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("starts");
+
+        let stop =
+            Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: u64::MAX, reaction_ms: Some(1) };
+        driver.carry_out(&stop).await.expect("stops");
+        assert_eq!(fact(&driver, vm).await.map(|fact| fact.was_forced), Some(true));
+        driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(1) }).await.expect("is removed");
+    });
+}
+
+#[test]
 fn a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself() {
     on_a_server("a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself", || async {
         let mut world = RealWorld::new().await;
@@ -290,7 +307,7 @@ fn a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself() {
         assert_eq!(RealWorld::pid(vm), pid);
         // A paused guest cannot shut down, so the driver does not wait for it.
         run("virsh", &["suspend", &vm.to_string()]);
-        let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: u64::MAX };
+        let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: u64::MAX, reaction_ms: None };
         driver.carry_out(&stop).await.expect("stops at once");
         driver.carry_out(&ensure).await.expect("starts");
         drop(driver);

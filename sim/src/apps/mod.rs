@@ -87,7 +87,7 @@ impl Applications {
                 Command::RunTask(Box::new(RunTask { app, id, command, is_terminal: false, service: None }))
             }
             32..34 => Command::CancelTask(CancelTask { app, task: rng.between(1, 3) }),
-            34 => Command::MoveToTrash(MoveToTrash { subject }),
+            34 => Command::MoveToTrash(MoveToTrash::new(subject)),
             35 => Command::DeleteResource(DeleteResource { key }),
             _ => Command::RestoreFromTrash(RestoreFromTrash { subject, name: None }),
         }

@@ -74,6 +74,9 @@ pub struct DeleteQuery {
     /// `true`: a VM, volume or database is deleted for good, and does not go to the trash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge: Option<bool>,
+    /// `true`: a VM's guest gets no time to shut down for the disks that go to the trash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub force: Option<bool>,
     /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]

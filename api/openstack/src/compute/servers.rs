@@ -242,7 +242,8 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 
 pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let id = os.vm(&id)?.id;
-    os.run(V1::delete(format!("/v1/vms/{id}"))).await?;
+    // Nova powers a deleted server off.
+    os.run(V1::delete(format!("/v1/vms/{id}?force=true"))).await?;
     empty(StatusCode::NO_CONTENT)
 }
 

@@ -42,8 +42,9 @@ pub(super) fn all() -> OpenApiRouter<Server> {
 pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command) -> Command {
     let subject = scp_state::audit::subject_of(&for_good);
     let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
+    let is_forced = query.force == Some(true) && state.level >= Level::FIFTH;
     match has_trash && state.level >= Level::THIRD && query.purge != Some(true) {
-        true => Command::MoveToTrash(MoveToTrash { subject }),
+        true => Command::MoveToTrash(MoveToTrash { subject, is_forced }),
         false => for_good,
     }
 }

@@ -259,7 +259,7 @@ fn a_task_reports_its_exit_status() {
 fn an_application_returns_from_the_trash_without_a_build_or_a_migration() {
     let mut city = ControlPlane::with_shop(with_build_and_migration);
     let subject = Subject::Resource(KEY);
-    city.ask(Command::MoveToTrash(MoveToTrash { subject }));
+    city.ask(Command::MoveToTrash(MoveToTrash::new(subject)));
     city.town.pass_ms(2 * HOUR_MS);
     city.settle();
     let state = &city.town.state;

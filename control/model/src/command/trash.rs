@@ -9,6 +9,15 @@ use crate::{Name, ProjectId, ResourceId, Subject, trash::PurgeReason};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveToTrash {
     pub subject: Subject,
+    /// A VM's guest gets no time to shut down for the disks that go to the trash.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub is_forced: bool,
+}
+
+impl MoveToTrash {
+    pub fn new(subject: Subject) -> Self {
+        Self { subject, is_forced: false }
+    }
 }
 
 /// Restores a trash entry atomically. Refused if the name is taken or the quota does not suffice.

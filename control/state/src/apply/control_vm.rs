@@ -51,7 +51,7 @@ impl Effect for ControlVm {
             VmAction::Unpause => change.unpause(&vm),
             VmAction::HardReboot => change.hard_reboot(&vm),
             VmAction::PowerOff => {
-                if !vm.control.is_stop_forced {
+                if !vm.control.is_stop_forced || vm.spec.power == Power::Running {
                     change.set_power(vm.id, Power::Stopped);
                     change.control(vm.id).is_stop_forced = true;
                 }

@@ -44,6 +44,7 @@ impl Effect for MoveToTrash {
                 state.is_unlocked(id)?;
                 let vm = change.state.compute.vms.get_mut(&id).expect("the VM was found above");
                 vm.goes_to_trash = has_trash;
+                vm.control.is_stop_forced |= self.is_forced;
                 change.begin_deletion(id);
             }
             Subject::Resource(key) if key.kind.has_trash() => {

@@ -228,10 +228,10 @@ impl Driver for Libvirt {
                 let _turn = self.turn(order.vm).await;
                 self.ensure(order).await
             }
-            Op::StopVm { vm, epoch, generation, grace_ms } => {
+            Op::StopVm { vm, epoch, generation, grace_ms, reaction_ms } => {
                 let _turn = self.turn(*vm).await;
                 let target = Target { vm: *vm, epoch: *epoch, generation: *generation };
-                self.stop(target, *grace_ms).await
+                self.stop(target, *grace_ms, reaction_ms.map(Duration::from_millis)).await
             }
             Op::RebootVm { vm, epoch, generation, reboots, grace_ms } => {
                 let _turn = self.turn(*vm).await;

@@ -240,7 +240,12 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await
     }
 
-    pub(super) async fn stop(&self, target: Target, grace_ms: u64) -> Result<Vec<Fact>, DriverError> {
+    pub(super) async fn stop(
+        &self,
+        target: Target,
+        grace_ms: u64,
+        reaction: Option<Duration>,
+    ) -> Result<Vec<Fact>, DriverError> {
         let Target { vm, epoch, generation } = target;
         let doing = format!("stopping VM {vm}");
         let Some((record, state)) = self.find_own(&doing, vm).await? else {
@@ -256,7 +261,7 @@ impl Libvirt {
             self.write(&doing, noted).await?;
         }
         if state.is_active() {
-            self.bring_down(&doing, vm, Duration::from_millis(grace_ms)).await?;
+            self.bring_down(&doing, vm, Duration::from_millis(grace_ms), reaction).await?;
         }
         self.told(&doing, vm).await
     }
@@ -292,7 +297,7 @@ impl Libvirt {
         }
         // Count the reboot only when the guest is off, so that an interrupted one is repeated.
         self.write(&doing, Record { power, ..record }).await?;
-        self.bring_down(&doing, vm, Duration::from_millis(grace_ms)).await?;
+        self.bring_down(&doing, vm, Duration::from_millis(grace_ms), None).await?;
         self.write(&doing, noted).await?;
         let off = self.told(&doing, vm).await?;
         self.run(&doing, noted).await?;
@@ -325,8 +330,17 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::undefine(connect, vm)).await
     }
 
-    /// Asks the guest to shut down, and kills its process if it has not done so within `grace`.
-    async fn bring_down(&self, doing: &str, vm: VmId, grace: Duration) -> Result<(), DriverError> {
+    /// Asks the guest to shut down, and kills its process if it has not done so within `grace`, or has
+    /// written nothing within `reaction`.
+    async fn bring_down(
+        &self,
+        doing: &str,
+        vm: VmId,
+        grace: Duration,
+        reaction: Option<Duration>,
+    ) -> Result<(), DriverError> {
+        let written_before = if reaction.is_some() { self.written_bytes(doing, vm).await } else { None };
+
         let began = Instant::now();
         let mut pressed: Option<Instant> = None;
         let mut agent_due = began + POWER_BUTTON_PAUSE;
@@ -348,11 +362,24 @@ impl Libvirt {
                 Some(State::Dead | State::Paused) => break,
                 Some(State::Running) => tokio::time::sleep(STOP_POLL).await,
             }
+
+            if reaction.is_some_and(|reaction| began.elapsed() >= reaction)
+                && self.written_bytes(doing, vm).await == written_before
+            {
+                break;
+            }
         }
+
         if !grace.is_zero() {
             tracing::warn!(%vm, "the guest did not shut down at the power button, and is switched off");
         }
         self.destroy(doing, vm).await
+    }
+
+    /// The bytes that the guest has written to its root disk; `None` if libvirt cannot tell.
+    async fn written_bytes(&self, doing: &str, vm: VmId) -> Option<u64> {
+        let stats = self.link.run(doing, move |connect| domain::stats(connect, vm)).await;
+        stats.ok().map(|stats| stats.disk_write_bytes)
     }
 
     async fn destroy(&self, doing: &str, vm: VmId) -> Result<(), DriverError> {

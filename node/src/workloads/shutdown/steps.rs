@@ -44,7 +44,13 @@ impl Node {
             let stop = |fact| match fact {
                 Fact::Vm(it) if matches!(it.run, RunState::Running | RunState::Paused) => {
                     let grace_ms = ms_until(deadline).min(1000 * u64::from(state.shutdown_timeout_s(it.vm)));
-                    Some(Op::StopVm { vm: it.vm, epoch: it.epoch, generation: it.generation, grace_ms })
+                    Some(Op::StopVm {
+                        vm: it.vm,
+                        epoch: it.epoch,
+                        generation: it.generation,
+                        grace_ms,
+                        reaction_ms: None,
+                    })
                 }
                 _ => None,
             };

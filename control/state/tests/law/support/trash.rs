@@ -6,7 +6,10 @@ use super::{Line, World, resources, words};
 
 pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
-        "trash" => Command::MoveToTrash(MoveToTrash { subject: subject(world, line) }),
+        "trash" => Command::MoveToTrash(MoveToTrash {
+            subject: subject(world, line),
+            is_forced: line.setting("force").is_some(),
+        }),
         "restore" => {
             let name = line.setting("name").map(words::name);
             Command::RestoreFromTrash(RestoreFromTrash { subject: subject(world, line), name })

@@ -196,7 +196,15 @@ impl<'a> Round<'a> {
         let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
         let tpm_key = stores.tpm.is_encrypted.then(|| vm.key_name());
-        Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key, cpu })
+        let variables_key = self.state.key_of_variables(vm);
+        Ok(VmDevices {
+            hardware,
+            cd: cd.map(|image| image.content.digest),
+            stores,
+            tpm_key,
+            cpu,
+            variables_key,
+        })
     }
 
     /// Returns an image that a VM reads from this node's image store, and has it fetched if it is missing.

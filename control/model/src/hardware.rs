@@ -132,6 +132,7 @@ pub struct FirmwareStore {
     /// The epoch of the VM placement that reported `contents`.
     pub epoch: Epoch,
     /// The TPM encrypts its state, with a key that is derived from the project's key. Fixed until the store is reset.
+    /// UEFI variables are instead encrypted by the node that reports them.
     pub is_encrypted: bool,
     /// The store's data; empty if nothing has been reported yet.
     pub contents: StoreContents,

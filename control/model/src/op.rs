@@ -67,9 +67,9 @@ impl Op {
     pub fn key_needed(&self) -> Option<ProjectId> {
         match self {
             Self::EnsureReplica(order) => order.key.map(|key| key.project),
-            Self::EnsureVm(order) => order.devices.tpm_key.map(|key| key.project),
+            Self::EnsureVm(order) => order.devices.key_needed(),
             Self::Migrate(op) => match &**op {
-                MigrationOp::Receive { order, .. } => order.devices.tpm_key.map(|key| key.project),
+                MigrationOp::Receive { order, .. } => order.devices.key_needed(),
                 MigrationOp::Send(_) | MigrationOp::Abort { .. } => None,
             },
             Self::EnsureMember(order) if order.role != Role::Dormant => {
@@ -167,6 +167,15 @@ pub struct VmDevices {
     /// `None` exposes the host's processor, which rules out live migration.
     #[serde(default, with = "crate::Since::<3>")]
     pub cpu: Option<GuestCpu>,
+    /// The key of the UEFI variables in the state. With one, the node keeps their file in memory.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub variables_key: Option<KeyName>,
+}
+
+impl VmDevices {
+    fn key_needed(&self) -> Option<ProjectId> {
+        self.tpm_key.or(self.variables_key).map(|key| key.project)
+    }
 }
 
 /// A network card.

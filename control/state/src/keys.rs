@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
+    Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
+    image::Firmware,
     keys::KeyName,
     resource::{Resource, Spec},
+    secret,
+    vm::Vm,
 };
 
 use crate::{State, vaults::fetched_id};
@@ -27,6 +30,18 @@ impl State {
         Some(KeyName { project: volume.project.filter(|_| is_encrypted(volume))?, resource: id })
     }
 
+    /// Whether UEFI variables are encrypted before they are stored in the state.
+    pub fn encrypts_variables(&self) -> bool {
+        self.level >= Level::FIFTH && self.keys.is_enabled()
+    }
+
+    /// Names the key of a VM's UEFI variables; `None` if it has none, or they are not encrypted. It is the key of the
+    /// project's secrets, because the variables can pass to another VM with their boot volume.
+    pub fn key_of_variables(&self, vm: &Vm) -> Option<KeyName> {
+        let is_encrypted = self.encrypts_variables() && self.firmware_of(&vm.spec) == Firmware::Uefi;
+        is_encrypted.then(|| secret::key_of(Some(vm.spec.project)))
+    }
+
     /// Projects that have something to encrypt, and no key yet.
     pub fn projects_without_key(&self) -> BTreeSet<ProjectId> {
         let stored = [Kind::Volume, Kind::Database, Kind::BackupSchedule]
@@ -37,8 +52,12 @@ impl State {
         // An iSCSI export also needs its project's key, from which its password is derived.
         let projects =
             projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
-        let with_tpm = self.compute.vms.values().filter(|vm| vm.control.stores.tpm.is_encrypted);
-        let projects = projects.chain(with_tpm.map(|vm| vm.spec.project));
+        let with_firmware = self
+            .compute
+            .vms
+            .values()
+            .filter(|vm| vm.control.stores.tpm.is_encrypted || self.key_of_variables(vm).is_some());
+        let projects = projects.chain(with_firmware.map(|vm| vm.spec.project));
         projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
     }
 

@@ -114,7 +114,7 @@ pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server
     let domain = xml.create_element("domain").with_attribute(("type", kind)).with_attributes(extension);
     let written = domain.write_inner_content(|xml| {
         identity(xml, order, record)?;
-        machine(xml, order, server)?;
+        machine(xml, order, paths, server)?;
         node(xml, "devices", &[], |xml| devices(xml, order, paths, server))?;
         if is_emulated { cpu::odd_memory(xml, order) } else { Ok(()) }
     });
@@ -137,11 +137,11 @@ fn identity(xml: &mut Xml, order: &EnsureVm, record: &Record) -> io::Result<()> 
     })
 }
 
-fn machine(xml: &mut Xml, order: &EnsureVm, server: Server) -> io::Result<()> {
+fn machine(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) -> io::Result<()> {
     let vcpus = order.resources.vcpus.to_string();
     text(xml, "memory", &[("unit", "MiB")], &order.resources.memory_mib.to_string())?;
     text(xml, "vcpu", &[("placement", "static")], &vcpus)?;
-    hardware::os(xml, order)?;
+    hardware::os(xml, order, &paths.console_socket.with_extension(crate::firmware::IN_MEMORY))?;
     cpu::model(xml, order, server.accelerator)?;
     let offset = match order.devices.hardware.clock {
         Clock::Utc => "utc",

@@ -3,8 +3,11 @@
 //! The files are where libvirt keeps them, so libvirt creates them for a new guest and deletes them with the domain. An empty
 //! *marker* among the instance's files records which placement and which serial of the store a file belongs to.
 //!
+//! QEMU cannot encrypt UEFI variables. In a city with encryption their file is therefore in memory, and the city's copy is
+//! [encrypted](encrypt_variables). A guest that was started with a file on the disk keeps that until its next start.
+//!
 //! # Guarantees
-//! - A file of the current placement is never replaced: it is at least as new as the city's copy, also after a power cut.
+//! - A file of the current placement is never replaced: it is at least as new as the city's copy.
 //! - A file of another placement, or from before a reset, is neither used nor read.
 
 pub mod backup;
@@ -19,9 +22,13 @@ use std::{
 };
 
 use rustix::fs::OFlags;
+use scp_host::{file::ignore_missing, keys::Keyring};
 use scp_model::{
-    Epoch, VmId,
+    Epoch, ProjectId, VmId,
     hardware::{FirmwareStore, STORE_BYTES_MAX, StoreContents, StoreKind},
+    keys::Wrapped,
+    op::VmDevices,
+    secret::key_of,
 };
 
 use crate::{
@@ -33,6 +40,8 @@ use crate::{
 const LIBVIRT_DIR: &str = "/var/lib/libvirt";
 /// Maximum size of a firmware store's file. OVMF's has 528 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
+/// The extension of the UEFI variables' file in memory. It is beside the VM's console socket, and has the same stem.
+pub const IN_MEMORY: &str = "vars.fd";
 
 /// The firmware stores (UEFI variables and TPM state) of one placement of a VM.
 #[derive(Debug, Clone)]
@@ -41,16 +50,24 @@ pub struct StoreFiles {
     epoch: Epoch,
     instance: PathBuf,
     libvirt: PathBuf,
+    in_memory: PathBuf,
 }
 
 impl StoreFiles {
-    /// `vms` is the directory with the files of all instances.
-    pub fn new(vms: &Path, vm: VmId, epoch: Epoch) -> Self {
+    /// `vms` is the directory with the files of all instances, and `run` the one with their console sockets.
+    pub fn new(vms: &Path, run: &Path, vm: VmId, epoch: Epoch) -> Self {
         let instance = vms.join(vm.to_string()).join(epoch.0.to_string());
-        Self { vm, epoch, instance, libvirt: LIBVIRT_DIR.into() }
+        let in_memory = run.join(vm.to_string()).with_extension(IN_MEMORY);
+        Self { vm, epoch, instance, libvirt: LIBVIRT_DIR.into(), in_memory }
     }
 
+    /// The file that the guest uses.
     fn file(&self, kind: StoreKind) -> PathBuf {
+        let on_disk = self.on_disk(kind);
+        if kind == StoreKind::Variables && !on_disk.exists() { self.in_memory.clone() } else { on_disk }
+    }
+
+    fn on_disk(&self, kind: StoreKind) -> PathBuf {
         self.libvirt.join(match kind {
             StoreKind::Variables => format!("qemu/nvram/{}_VARS.fd", domain_name(self.vm)),
             StoreKind::Tpm => format!("swtpm/{}/tpm2/tpm2-00.permall", self.vm),
@@ -70,16 +87,48 @@ impl StoreFiles {
         self.marker(kind, store).exists() || (is_unmarked && self.instance.exists())
     }
 
-    /// Prepares a firmware store for a start of the guest. Without a file, libvirt creates a new store.
-    pub fn restore(&self, kind: StoreKind, store: &FirmwareStore) -> io::Result<()> {
-        let (file, is_empty) = (self.file(kind), store.contents.0.is_empty());
+    /// Prepares both stores for a start of the guest. The UEFI variables must be [decrypted](decrypt_variables).
+    pub fn restore(&self, devices: &VmDevices) -> io::Result<()> {
+        let variables = if devices.variables_key.is_some() {
+            self.move_variables_to_memory()?;
+            self.in_memory.clone()
+        } else {
+            self.on_disk(StoreKind::Variables)
+        };
+
+        self.restore_file(StoreKind::Variables, &devices.stores.variables, &variables)?;
+        self.restore_file(StoreKind::Tpm, &devices.stores.tpm, &self.on_disk(StoreKind::Tpm))
+    }
+
+    /// Moves the UEFI variables from the disk, if they are there. The guest must be off.
+    pub fn move_variables_to_memory(&self) -> io::Result<()> {
+        let on_disk = self.on_disk(StoreKind::Variables);
+        if !on_disk.exists() {
+            return Ok(());
+        }
+
+        replace(&self.in_memory, &read_durably(&on_disk)?)?;
+        fs::remove_file(&on_disk)?;
+        sync_dir(on_disk.parent().expect("a store is in a directory"))
+    }
+
+    /// Removes the UEFI variables from both places. libvirt knows only the one in the domain's definition.
+    pub fn remove_variables(&self) -> io::Result<()> {
+        ignore_missing(fs::remove_file(&self.in_memory))?;
+        let on_disk = self.on_disk(StoreKind::Variables);
+        if on_disk.exists() { fs::remove_file(on_disk) } else { Ok(()) }
+    }
+
+    /// Without a file, libvirt creates a new store.
+    fn restore_file(&self, kind: StoreKind, store: &FirmwareStore, file: &Path) -> io::Result<()> {
+        let is_empty = store.contents.0.is_empty();
         if self.is_current(kind, store) && (is_empty || file.exists()) {
             return Ok(());
         }
         let dir = file.parent().expect("a store is in a directory");
         // libvirt creates a TPM only in an empty directory.
         let removed = match kind {
-            StoreKind::Variables => fs::remove_file(&file),
+            StoreKind::Variables => fs::remove_file(file),
             StoreKind::Tpm => fs::remove_dir_all(dir),
         };
         match removed {
@@ -90,7 +139,7 @@ impl StoreFiles {
         if !is_empty {
             let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
             missing.into_iter().rev().try_for_each(make_dir)?;
-            replace(&file, &zstd::bulk::decompress(&store.contents.0, FILE_BYTES_MAX)?)?;
+            replace(file, &zstd::bulk::decompress(&store.contents.0, FILE_BYTES_MAX)?)?;
         }
         replace(&self.marker(kind, store), &[])
     }
@@ -118,6 +167,38 @@ impl StoreFiles {
     }
 }
 
+/// Encrypts UEFI variables for the state.
+pub fn encrypt_variables(
+    plain: FirmwareStore,
+    project: ProjectId,
+    keys: &Keyring,
+) -> io::Result<FirmwareStore> {
+    if plain.contents.0.is_empty() {
+        return Ok(plain);
+    }
+
+    let wrapped = keys.wrap(key_of(Some(project)), &plain.contents.0).map_err(io::Error::other)?;
+    Ok(FirmwareStore { contents: StoreContents(Arc::new(wrapped.0)), is_encrypted: true, ..plain })
+}
+
+/// Decrypts UEFI variables of the state, if they are encrypted.
+pub fn decrypt_variables(
+    store: &FirmwareStore,
+    project: ProjectId,
+    keys: &Keyring,
+) -> io::Result<FirmwareStore> {
+    if !store.is_encrypted {
+        return Ok(store.clone());
+    }
+
+    let wrapped = Wrapped(store.contents.0.to_vec());
+    let plain = keys.open(key_of(Some(project)), &wrapped).map_err(io::Error::other)?;
+    let plain = plain.ok_or_else(|| {
+        io::Error::other("the key of its UEFI variables was lost with the city's recovery code")
+    })?;
+    Ok(FirmwareStore { contents: StoreContents(Arc::new(plain)), is_encrypted: false, ..store.clone() })
+}
+
 /// Whether UEFI variables trust Microsoft's CAs of 2011, but not those of 2023 that sign current boot loaders.
 pub fn lacks_2023_cas(variables: &StoreContents) -> bool {
     let bytes = zstd::bulk::decompress(&variables.0, FILE_BYTES_MAX).unwrap_or_default();
@@ -141,7 +222,7 @@ mod tests {
     use super::*;
 
     fn placement(dir: &Path, epoch: u64) -> StoreFiles {
-        let files = StoreFiles::new(&dir.join("vms"), VmId::from_u128(1), Epoch(epoch));
+        let files = StoreFiles::new(&dir.join("vms"), dir, VmId::from_u128(1), Epoch(epoch));
         make_dir(&files.instance).expect("a directory");
         StoreFiles { libvirt: dir.join("libvirt"), ..files }
     }
@@ -152,26 +233,52 @@ mod tests {
     }
 
     #[test]
+    fn encrypted_variables_are_on_no_disk_and_survive_a_reboot_of_the_server() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = placement(dir.path(), 7);
+        let on_disk = files.on_disk(StoreKind::Variables);
+        let mut devices = VmDevices::default();
+        devices.stores.variables = saved(b"saved");
+        files.restore(&devices).expect("it is restored");
+        fs::write(&on_disk, "newer").expect("the guest writes");
+
+        let project = ProjectId::from_u128(1);
+        devices.variables_key = Some(key_of(Some(project)));
+        files.restore(&devices).expect("it is moved");
+        let contents = files.read(StoreKind::Variables).expect("it is read").expect("nobody writes");
+        assert!(contents == saved(b"newer").contents && !on_disk.exists());
+
+        let keys = Keyring::for_tests();
+        let stored = encrypt_variables(saved(b"newer"), project, &keys).expect("there is a key");
+        assert!(!stored.contents.0.windows(5).any(|bytes| bytes == b"newer"));
+
+        fs::remove_file(&files.in_memory).expect("the server reboots");
+        devices.stores.variables = decrypt_variables(&stored, project, &keys).expect("there is a key");
+        files.restore(&devices).expect("it is restored");
+        assert!(fs::read(&files.in_memory).expect("a file") == b"newer" && !on_disk.exists());
+    }
+
+    #[test]
     fn a_file_is_kept_within_its_placement_and_replaced_after_a_move_or_a_reset() {
         for kind in [StoreKind::Variables, StoreKind::Tpm] {
             let dir = tempfile::tempdir().expect("a directory");
             let (files, store) = (placement(dir.path(), 7), saved(b"saved"));
             let has = || fs::read(files.file(kind)).ok();
-            files.restore(kind, &store).expect("it is restored");
+            files.restore_file(kind, &store, &files.on_disk(kind)).expect("it is restored");
             assert_eq!(files.read(kind).expect("it is read"), Some(store.contents.clone()));
 
             fs::write(files.file(kind), "newer").expect("the guest writes");
-            files.restore(kind, &store).expect("it is kept");
+            files.restore_file(kind, &store, &files.on_disk(kind)).expect("it is kept");
             assert_eq!(has(), Some(b"newer".to_vec()));
 
             let moved = placement(dir.path(), 9);
             assert_eq!(moved.modified(kind, &store), None);
-            moved.restore(kind, &store).expect("it is restored");
+            moved.restore_file(kind, &store, &moved.on_disk(kind)).expect("it is restored");
             assert_eq!(has(), Some(b"saved".to_vec()));
 
             let reset = FirmwareStore { serial: 11, ..FirmwareStore::default() };
             assert_eq!(moved.modified(kind, &reset), None);
-            moved.restore(kind, &reset).expect("it is removed");
+            moved.restore_file(kind, &reset, &moved.on_disk(kind)).expect("it is removed");
             assert_eq!(has(), None);
         }
     }

@@ -184,7 +184,13 @@ impl OpenBackup for Snapshot {
             files.insert(name.to_owned(), read.await.map_err(target_error)?.to_vec());
         }
         self.await_key(vm).await?;
-        from_files(&files, vm, &self.repository.backups.keyring())
+
+        let keys = self.repository.backups.keyring();
+        let mut stores = from_files(&files, vm, &keys)?;
+        if self.repository.backups.state().encrypts_variables() {
+            stores.variables = scp_drivers::firmware::encrypt_variables(stores.variables, vm.project, &keys)?;
+        }
+        Ok(stores)
     }
 
     fn database(&self) -> io::Result<DatabaseDescription> {

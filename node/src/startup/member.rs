@@ -265,7 +265,8 @@ async fn start_core(
     match Core::start(config, ports).await {
         Ok(core) => {
             let vms = data_dir.join("compute/vms");
-            core.start_service(FirmwareReports::new(core.proposer.clone(), vms, removals));
+            let run = super::server::vms_run_dir(&start.config);
+            core.start_service(FirmwareReports::new(core.proposer.clone(), vms, run, removals));
             Ok((core, mesh))
         }
         Err(error) => {

@@ -214,6 +214,11 @@ fn apps(
     Ok(Some(Arc::new(Applications::new(config, me, images.clone(), volumes, networks)?)))
 }
 
+/// The directory in memory with the VMs' console sockets and secret files.
+pub(super) fn vms_run_dir(config: &Config) -> PathBuf {
+    config.socket.parent().unwrap_or(&config.data_dir).join("console")
+}
+
 fn volumes_run_dir(config: &Config) -> PathBuf {
     config.socket.parent().unwrap_or(&config.data_dir).join("volumes")
 }
@@ -259,7 +264,7 @@ async fn open(
     hypervisor::open(HypervisorConfig {
         uri: config.libvirt_uri.clone(),
         dir: config.data_dir.join("compute"),
-        run_dir: config.socket.parent().unwrap_or(&config.data_dir).join("console"),
+        run_dir: vms_run_dir(config),
         bases: images.bases(),
         volumes: volumes_run_dir(config),
         accelerator,

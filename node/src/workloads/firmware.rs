@@ -15,7 +15,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
-use scp_drivers::{Driver, DriverError, firmware::StoreFiles};
+use scp_drivers::{
+    Driver, DriverError,
+    firmware::{StoreFiles, decrypt_variables, encrypt_variables},
+};
 use scp_model::{
     Actor, Command, Epoch, Fact, Level, Op, Report, Unit, VmId,
     fact::ReportBatch,
@@ -97,6 +100,8 @@ pub struct FirmwareReports {
     proposer: Proposer,
     /// The directory with the files of all VMs on this node.
     vms: PathBuf,
+    /// The directory with their files in memory.
+    run: PathBuf,
     removals: Removals,
     /// VM removals that wait until the firmware stores have next been reported. Dropping an entry lets its removal proceed.
     waiting: Vec<Removal>,
@@ -104,8 +109,8 @@ pub struct FirmwareReports {
 }
 
 impl FirmwareReports {
-    pub fn new(proposer: Proposer, vms: PathBuf, removals: Removals) -> Self {
-        Self { proposer, vms, removals, waiting: Vec::new(), reported: BTreeMap::new() }
+    pub fn new(proposer: Proposer, vms: PathBuf, run: PathBuf, removals: Removals) -> Self {
+        Self { proposer, vms, run, removals, waiting: Vec::new(), reported: BTreeMap::new() }
     }
 
     /// The firmware stores (UEFI variables and TPM state) of the VMs that are placed on this node, or are being removed from it.
@@ -133,7 +138,18 @@ impl FirmwareReports {
         if self.waiting.is_empty() && before.is_some_and(|before| before.next_at > Instant::now()) {
             return Ok(());
         }
-        let (files, known) = (StoreFiles::new(&self.vms, vm, epoch), before.and_then(|it| it.modified));
+
+        let state = self.proposer.published.state();
+        let project = match state.compute.vms.get(&vm) {
+            Some(vm) if kind == StoreKind::Variables => state.key_of_variables(vm).map(|key| key.project),
+            Some(_) => None,
+            None => return Ok(()),
+        };
+        // Variables from before their encryption are reported again, also if they are unchanged.
+        let awaits_encryption = project.is_some() && !store.is_encrypted;
+        let known = if awaits_encryption { None } else { before.and_then(|before| before.modified) };
+
+        let files = StoreFiles::new(&self.vms, &self.run, vm, epoch);
         let current = store.clone();
         let read = tokio::task::spawn_blocking(move || {
             let Some(modified) = files.modified(kind, &current).filter(|at| Some(*at) != known) else {
@@ -143,16 +159,25 @@ impl FirmwareReports {
             files.read(kind).map(|contents| Some((settled, contents?)))
         });
         let Some((modified, contents)) = read.await?? else { return Ok(()) };
+
+        let keys = self.proposer.keyring();
+        let stored = match project {
+            Some(project) => decrypt_variables(&store, project, &keys)?.contents,
+            None => store.contents.clone(),
+        };
+
         let mut next_at = Instant::now();
-        if contents != store.contents {
+        if contents != stored || awaits_encryption {
             next_at += Duration::from_secs_f64(contents.0.len() as f64 / BYTES_PER_S);
             let lacks_2023_cas = kind == StoreKind::Variables
-                && self.proposer.published.state().level >= Level::FOURTH
+                && state.level >= Level::FOURTH
                 && scp_drivers::firmware::lacks_2023_cas(&contents);
-            let (node, store) = (
-                self.proposer.me(),
-                FirmwareStore { epoch, contents, lacks_2023_cas, passphrase: None, ..store },
-            );
+            let mut store = FirmwareStore { epoch, contents, lacks_2023_cas, passphrase: None, ..store };
+            if let Some(project) = project {
+                store = encrypt_variables(store, project, &keys)?;
+            }
+
+            let node = self.proposer.me();
             let batch = ReportBatch { node, reports: vec![Report::Firmware { vm, kind, store }] };
             self.proposer.command(Actor::Node(node), Command::Report(batch)).await?.result?;
         }

@@ -188,6 +188,9 @@ impl Change<'_> {
         if fits && store.serial == seen.serial && store.epoch <= seen.epoch {
             (store.epoch, store.contents) = (seen.epoch, seen.contents.clone());
             store.lacks_2023_cas = seen.lacks_2023_cas;
+            if kind == StoreKind::Variables {
+                store.is_encrypted = seen.is_encrypted;
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use scp_model::{
 
 use super::{Xml, device, domain_name, hyperv, leaf, node, path_text, text};
 
-pub(super) fn os(xml: &mut Xml, order: &EnsureVm) -> io::Result<()> {
+pub(super) fn os(xml: &mut Xml, order: &EnsureVm, variables_in_memory: &Path) -> io::Result<()> {
     let hardware = order.devices.hardware;
     let firmware: &[(&str, &str)] = match order.firmware {
         Firmware::Bios => &[],
@@ -44,6 +44,9 @@ pub(super) fn os(xml: &mut Xml, order: &EnsureVm) -> io::Result<()> {
             node(xml, "firmware", &[], |xml| {
                 leaf(xml, "feature", &[("enabled", "no"), ("name", "secure-boot")])
             })?;
+        }
+        if order.devices.variables_key.is_some() {
+            text(xml, "nvram", &[], &path_text(variables_in_memory))?;
         }
         boot.iter().try_for_each(|device| leaf(xml, "boot", &[("dev", device)]))
     })?;

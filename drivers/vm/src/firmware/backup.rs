@@ -17,7 +17,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{FILE_BYTES_MAX, lacks_2023_cas};
+use super::{FILE_BYTES_MAX, decrypt_variables, lacks_2023_cas};
 
 const VARIABLES: &str = "variables";
 const TPM: &str = "tpm";
@@ -32,8 +32,10 @@ fn file_name(kind: &str, bytes: &[u8]) -> String {
 
 /// Converts the non-empty firmware stores to backup files. `key` is the VM's key.
 pub fn to_files(stores: &FirmwareStores, key: KeyName, keys: &Keyring) -> io::Result<FirmwareFiles> {
+    let variables = decrypt_variables(&stores.variables, key.project, keys)?;
+
     let mut files = Vec::new();
-    for (kind, store) in [(VARIABLES, &stores.variables), (TPM, &stores.tpm)] {
+    for (kind, store) in [(VARIABLES, &variables), (TPM, &stores.tpm)] {
         if store.contents.0.is_empty() {
             continue;
         }

@@ -319,6 +319,12 @@ pub(super) fn undefine(connect: &Connect, vm: VmId) -> Result<(), Error> {
     there(domain.undefine_flags(flags)).map(drop)
 }
 
+/// Whether the domain's next start takes its UEFI variables from memory.
+pub(super) fn has_variables_in_memory(connect: &Connect, vm: VmId) -> Result<bool, Error> {
+    let xml = expect(connect, vm)?.get_xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?;
+    Ok(xml.contains(&format!("{}</nvram>", crate::firmware::IN_MEMORY)))
+}
+
 /// A running VM's resource usage, except for its network, which libvirt does not see.
 pub(super) fn stats(connect: &Connect, vm: VmId) -> Result<VmStats, Error> {
     let domain = expect(connect, vm)?;

@@ -24,7 +24,6 @@ use std::{
 use scp_host::{file::names, program};
 use scp_model::{
     Epoch, VmId,
-    hardware::StoreKind,
     image::ImageFormat,
     op::{EnsureVm, Root, RootDisk},
 };
@@ -118,6 +117,10 @@ impl Files {
         self.run.join(format!("{vm}.sock"))
     }
 
+    pub(super) fn stores(&self, vm: VmId, epoch: Epoch) -> StoreFiles {
+        StoreFiles::new(&self.vms, &self.run, vm, epoch)
+    }
+
     /// Ensures that every file of the instance is in place. Idempotent.
     pub(super) async fn prepare(&self, order: &EnsureVm) -> Result<(), DriverError> {
         let doing = format!("preparing the disk of VM {}", order.vm);
@@ -144,10 +147,7 @@ impl Files {
             link_base(&self.bases.join(format!("{}.img", disk.digest)), &self.base(order.vm, order.epoch))?;
         }
         self.link_cd(order)?;
-        let stores = StoreFiles::new(&self.vms, order.vm, order.epoch);
-        for kind in [StoreKind::Variables, StoreKind::Tpm] {
-            stores.restore(kind, order.devices.stores.get(kind))?;
-        }
+        self.stores(order.vm, order.epoch).restore(&order.devices)?;
         let path = self.seed(order.vm, order.epoch);
         if order.seed.user_data.is_empty() {
             return replace(&path, seed);
@@ -220,6 +220,7 @@ impl Files {
         match fs::remove_dir(self.vm_dir(vm)) {
             Ok(()) => {
                 let _ = fs::remove_file(self.console_socket(vm));
+                self.stores(vm, epoch).remove_variables()?;
                 sync_dir(&self.vms)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -36,6 +36,7 @@ use virt_sys as sys;
 use crate::{
     Connections,
     domain_xml::domain_name,
+    firmware::IN_MEMORY,
     probe::Accelerator,
     record::MIGRATED,
     relay::{self, Directory, Offer, Peer, Places},
@@ -251,6 +252,10 @@ fn arrival_xml(xml: &str, epochs: (Epoch, Epoch), own: &Places, offer: &Offer) -
         .replace(&format!("'{}/", text(&own.instance)), &format!("'{}/", text(&offer.places.instance)))
         .replace(&format!("'{}/", text(&own.volumes)), &format!("'{}/", text(&offer.places.volumes)))
         .replace(&text(&own.console), &text(&offer.places.console))
+        .replace(
+            &text(&own.console.with_extension(IN_MEMORY)),
+            &text(&offer.places.console.with_extension(IN_MEMORY)),
+        )
         .lines()
         .filter(|line| !line.trim_start().starts_with("<geometry "))
         .collect::<Vec<_>>()

@@ -28,6 +28,7 @@ use crate::{
     connections::Tap,
     disk::disk_error,
     domain_xml::{self, Paths, definition_digest, domain_name},
+    firmware::decrypt_variables,
     record::{Power, Record},
     relay::Directory,
 };
@@ -163,7 +164,15 @@ impl Libvirt {
         order: &EnsureVm,
         reboots: u64,
     ) -> Result<Record, DriverError> {
-        self.files.prepare(order).await?;
+        let mut decrypted = order.clone();
+        if let Some(key) = order.devices.variables_key {
+            let variables =
+                decrypt_variables(&order.devices.stores.variables, key.project, &self.config.keys);
+            decrypted.devices.stores.variables =
+                variables.map_err(|error| DriverError::retryable(doing, error))?;
+        }
+        self.files.prepare(&decrypted).await?;
+
         if let Some(key) = order.devices.tpm_key {
             let passphrase = self.config.keys.passphrase_of_store(key, &order.devices.stores.tpm);
             let (vm, passphrase) =
@@ -300,8 +309,20 @@ impl Libvirt {
         self.bring_down(&doing, vm, Duration::from_millis(grace_ms), None).await?;
         self.write(&doing, noted).await?;
         let off = self.told(&doing, vm).await?;
+        self.settle_variables(&doing, vm, epoch).await?;
         self.run(&doing, noted).await?;
         Ok(crate::record::rebooted(&off, self.told(&doing, vm).await?))
+    }
+
+    /// Moves the UEFI variables to memory if the definition has come to expect them there while the guest ran.
+    async fn settle_variables(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
+        if !self.link.run(doing, move |connect| domain::has_variables_in_memory(connect, vm)).await? {
+            return Ok(());
+        }
+
+        let stores = self.files.stores(vm, epoch);
+        let moved = tokio::task::spawn_blocking(move || stores.move_variables_to_memory()).await;
+        moved.expect("moving a file does not panic").map_err(|error| disk_error(doing, &error))
     }
 
     pub(super) async fn remove(&self, vm: VmId, epoch: Epoch) -> Result<Vec<Fact>, DriverError> {

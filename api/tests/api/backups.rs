@@ -66,6 +66,7 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
     city.post("admin", SCHEDULES, order("/mnt/backup")).await.ok();
     let saved = |id: u8, project, label: &str| SavedVolume {
         set: None,
+        last_app: None,
         id: Digest([id; 32]),
         volume: ResourceId::from_u128(id.into()),
         project,

@@ -242,7 +242,8 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
     let (state, id) = (city.cluster.snapshot(), Digest([1; 32]));
     let volume = state.find_resource(Kind::Volume, Some(OTHER), "maps").expect("the volume exists").id;
     let (project, name, at) = (OTHER, name("maps"), state.time);
-    let saved = SavedVolume { set: None, id, volume, project, name, at, size_bytes: 4, boots: false };
+    let saved =
+        SavedVolume { set: None, last_app: None, id, volume, project, name, at, size_bytes: 4, boots: false };
     city.cluster.backups.lock().expect("no panic").push(saved);
     let restore = async || {
         let target = format!("/v1/images/{}?name=old&project=other&backup=nightly:{id}", Uuid::new_v4());

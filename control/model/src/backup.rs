@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Digest, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, VmId, keys::Wrapped,
+    Digest, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, VmId, app::LastApp, keys::Wrapped,
     vm_snapshot::SnapshotConsistency,
 };
 
@@ -157,6 +157,9 @@ pub struct SavedVolume {
     pub boots: bool,
     #[serde(default, with = "Since::<3>")]
     pub set: Option<BackupSet>,
+    /// The application that had used the volume last, with its access rule at the time of the backup.
+    #[serde(default, with = "Since::<5>")]
+    pub last_app: Option<LastApp>,
 }
 
 impl SavedVolume {

@@ -16,6 +16,7 @@ use std::{
     process::{Output, Stdio},
 };
 
+use data_encoding::BASE64URL_NOPAD;
 use scp_model::{
     Digest, Name, ProjectId, ResourceId, Timestamp,
     backup::{BackupSet, Every, SavedVolume},
@@ -39,6 +40,8 @@ use crate::{
 /// Name of the repository within the folder that an administrator named.
 const NAME: &str = "scp-backups";
 const UNFINISHED: &str = "unfinished";
+/// The tag with the application that a volume belongs to. Its JSON is encoded, because restic splits tags at commas.
+const APP_TAG: &str = "app:";
 const FULL: &str = "the disk of the folder is full";
 const WRONG_PASSPHRASE: &str =
     "there are backups in that folder already, and the passphrase does not open them";
@@ -313,6 +316,8 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         size_bytes: tag("bytes:")?.parse().ok()?,
         boots: has("boots"),
         set: set(),
+        last_app: tag(APP_TAG)
+            .and_then(|text| serde_json::from_slice(&BASE64URL_NOPAD.decode(text.as_bytes()).ok()?).ok()),
     };
     (!has(UNFINISHED)).then_some(saved)
 }

@@ -2,7 +2,8 @@
 
 use scp_cluster::SavedVolume;
 use scp_model::{
-    Kind, ProjectId, ResourceKey, Subject, command::Access, operation::BackupReference, volume::Volume,
+    Kind, ProjectId, ResourceKey, Subject, app::LastApp, command::Access, operation::BackupReference,
+    volume::Volume,
 };
 
 use super::{image::data_keeps_policy, resource::scope};
@@ -72,6 +73,14 @@ pub(crate) async fn find(call: &Call, reference: BackupReference) -> Result<Foun
     let found = found
         .ok_or_else(|| Problem::not_found("backup", &format!("{}:{}", schedule.name, reference.backup)))?;
     call.look(Access::Content, Subject::Resource(schedule.key())).await?;
-    saved.retain(|saved| saved.fits(&found));
-    Ok(Found { backup: found, set: saved })
+
+    let set = saved.iter().filter(|other| other.fits(&found)).map(|other| with_newest_rule(other, &saved));
+    Ok(Found { set: set.collect(), backup: with_newest_rule(&found, &saved) })
+}
+
+/// Gives a backup the rule of its volume's newest one, because an application may have become staff-only in between.
+fn with_newest_rule(backup: &SavedVolume, all: &[SavedVolume]) -> SavedVolume {
+    let newest = all.iter().filter(|other| other.volume == backup.volume).max_by_key(|other| other.at);
+    let records = newest.into_iter().chain([backup]).filter_map(|saved| saved.last_app.clone());
+    SavedVolume { last_app: LastApp::strictest(records), ..backup.clone() }
 }

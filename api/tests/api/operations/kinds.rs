@@ -89,6 +89,7 @@ pub async fn city() -> FakeCity {
         at: Timestamp(1),
         size_bytes: 4,
         boots: id == 1,
+        last_app: None,
     };
     *city.cluster.backups.lock().expect("no panic") = vec![saved(1, "web"), saved(2, "data")];
     city

@@ -3,10 +3,11 @@
 use std::io;
 
 use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
 use futures::{StreamExt, TryStreamExt, stream};
 use scp_model::{Digest, ResourceId, backup::SavedVolume, backup_target::DAY_MS};
 
-use super::{NAME, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
+use super::{APP_TAG, NAME, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
 use crate::{
     engine::{self, Backup, ByteStream, SaveOptions, Tree, Workspace},
     keys::Hint,
@@ -110,6 +111,10 @@ fn tags(schedule: ResourceId, saved: &SavedVolume) -> Vec<String> {
             format!("disks:{}", set.disks),
             consistency_tag(set.consistency).to_owned(),
         ]);
+    }
+    if let Some(last_app) = &saved.last_app {
+        let json = serde_json::to_vec(last_app).expect("an access rule is plain data");
+        tags.push(format!("{APP_TAG}{}", BASE64URL_NOPAD.encode(&json)));
     }
     tags
 }

@@ -211,7 +211,7 @@ impl VolumeBackups {
         };
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
-            let due = to_save(resource, volume, now).map(|volume| Due { volume, captured: None });
+            let due = to_save(&state, resource, volume, now).map(|volume| Due { volume, captured: None });
             by_vm.entry(volume.vm).or_default().extend(due);
         }
         for (vm, mut group) in by_vm {
@@ -412,7 +412,7 @@ fn of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut OfVolume {
     schedule.volumes.entry(volume).or_default()
 }
 
-fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedVolume> {
+fn to_save(state: &State, resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedVolume> {
     let project: ProjectId = resource.project?;
     Some(SavedVolume {
         id: Digest([0; 32]),
@@ -423,6 +423,8 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
         size_bytes: volume.size_mib << 20,
         boots: volume.is_root,
         set: None,
+        // A server of release 0.4 could not read the list of backups with this field.
+        last_app: if state.level >= Level::FIFTH { state.last_app_of(resource) } else { None },
     })
 }
 

@@ -10,6 +10,7 @@ use scp_cluster::{
 };
 use scp_model::{
     Command, Digest, ImageId, Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
+    app::LastApp,
     command::{Amend, DeleteResource, ImageChange},
     image::Firmware,
     operation::{BackupReference, Workflow},
@@ -132,7 +133,7 @@ async fn into_new_volume(
     if !has_created(run, Unit::Replica(id).subject()) {
         return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
     }
-    inherit_access_rule(run, saved.volume, id, project).await?;
+    inherit_access_rule(run, &saved, id, project).await?;
     let cluster = run.call.server.shared.cluster.clone();
     let (source, mut size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
     let read = move |cursor: u64| {
@@ -158,14 +159,15 @@ async fn into_new_volume(
     fill_from(run, id, source, size, &read).await
 }
 
-/// Records in a restored volume whose data its original holds.
+/// Records in a restored volume whose data it holds. The original may be gone.
 async fn inherit_access_rule(
     run: &mut Run,
-    original: ResourceId,
+    saved: &SavedVolume,
     copy: ResourceId,
     project: ProjectId,
 ) -> Result<(), Problem> {
-    let last_app = run.call.state.last_app_of_copy(Unit::Replica(original).subject(), Some(project));
+    let of_original = run.call.state.last_app_of_copy(Unit::Replica(saved.volume).subject(), Some(project));
+    let last_app = LastApp::strictest(of_original.into_iter().chain(saved.last_app.clone()));
     if last_app.is_none() || run.call.state.level < Level::FIFTH {
         return Ok(());
     }

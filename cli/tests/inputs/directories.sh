@@ -37,6 +37,11 @@ at_staff_login() { staff_browser "$1" "$(at_register "$1" -o /dev/null -w '%{url
 # staff_logs_in BROWSER USER [PASSWORD_FILE]
 staff_logs_in() { at_staff_login "$1" --data-urlencode "user=$2" --data-urlencode "password=$(cat "${3:-slapd/password.txt}")"; }
 
+# staff_gives_code BROWSER USER CODE [NEW_SECRET]
+staff_gives_code() {
+    at_staff_login "$1" --data-urlencode "user=$2" --data-urlencode "password=$(cat slapd/password.txt)" -d "code=$3&secret=${4:-}"
+}
+
 # staff_logs_in_with_oidc BROWSER USER
 staff_logs_in_with_oidc() {
     local login && login=$(at_staff_login "$1" -d provider=sso --no-location -o /dev/null -w '%{redirect_url}') &&

@@ -93,6 +93,9 @@ impl Person {
 pub struct Login {
     pub person: Person,
     pub expires_at: Timestamp,
+    /// Whether the city has checked a code from the person's authenticator.
+    #[serde(default)]
+    pub has_code: bool,
 }
 
 /// The ways to log in.
@@ -101,6 +104,17 @@ pub struct Methods {
     pub has_password: bool,
     /// The names of the OpenID Connect providers.
     pub providers: Vec<String>,
+    /// Set if a password needs a code from an authenticator: a new secret for a person who has none, in Base32.
+    #[serde(default)]
+    pub offered_secret: Option<String>,
+}
+
+/// The second factor of a login with a password.
+#[derive(Default, Serialize, Deserialize)]
+pub struct LoginCode {
+    pub code: String,
+    /// For a person without an authenticator, the [secret](Methods::offered_secret) that the login page has shown.
+    pub new_secret: String,
 }
 
 /// The start of an OpenID Connect login.
@@ -118,6 +132,8 @@ pub enum Request {
     Password {
         user: String,
         password: String,
+        #[serde(default)]
+        code: LoginCode,
         client: IpAddr,
     },
     StartOidc {
@@ -161,4 +177,10 @@ pub enum Refusal {
     Unavailable,
     /// The password is correct, but has expired or was reset.
     PasswordMustChange,
+    /// The password is correct, but the code is missing, wrong or used.
+    WrongCode,
+    /// The password is correct, and the person has to set up an authenticator.
+    NoAuthenticator,
+    /// The city requires a second factor, and the person's OpenID provider is not known to enforce one.
+    SingleFactorProvider,
 }

@@ -68,6 +68,7 @@ pub(super) fn refusal(problem: Problem) -> Refusal {
     match problem.code.as_str() {
         code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
         code if code == Code::TooManyLogins.text() => Refusal::Throttled,
+        code if code == Code::TotpRequired.text() || code == Code::TotpRefused.text() => Refusal::WrongCode,
         _ if problem.detail == providers::PASSWORD_MUST_CHANGE => Refusal::PasswordMustChange,
         code if code == Code::Forbidden.text() => Refusal::Denied,
         _ => Refusal::Unavailable,
@@ -125,6 +126,7 @@ pub(super) fn methods(state: &State) -> Methods {
     Methods {
         has_password: !providers::ldap_names(state).is_empty(),
         providers: providers::oidc_names(state),
+        offered_secret: super::second_factor::is_required(state).then(crate::totp::new_secret),
     }
 }
 
@@ -145,7 +147,7 @@ pub(super) async fn password(
     let expires_at = server.shared.cluster.now().plus_ms(LIFETIME_MS);
     let account = account?;
     let proof = password_time_ms(&account).to_string();
-    Ok(Login { person: person_of(state, &provider, account, &proof), expires_at })
+    Ok(Login { person: person_of(state, &provider, account, &proof), expires_at, has_code: false })
 }
 
 pub(super) async fn start_oidc(
@@ -212,7 +214,7 @@ pub(super) async fn finish_oidc(
     let token = token.filter(|_| !secret.is_empty()).and_then(|it| encrypt(secret, &it));
     let (token, lifetime_ms) = token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |it| (it, LIFETIME_MS));
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
-    Ok(Login { person: person_of(state, &provider, account, token), expires_at })
+    Ok(Login { person: person_of(state, &provider, account, token), expires_at, has_code: false })
 }
 
 pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> Result<Person, Refusal> {
@@ -260,7 +262,11 @@ mod tests {
             groups: (0..5).map(|number| format!("{number:036}")).collect(),
         };
         let expires_at = Timestamp(1_900_000_000_000);
-        let claims = Claims { signer: NodeId(u64::MAX), expires_at, login: Login { person, expires_at } };
+        let claims = Claims {
+            signer: NodeId(u64::MAX),
+            expires_at,
+            login: Login { person, expires_at, has_code: false },
+        };
         assert!(claims.sign("site", |_| [0; 64]).len() <= PASS_BYTES_MAX);
     }
 

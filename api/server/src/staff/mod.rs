@@ -4,6 +4,7 @@ mod directory;
 mod names;
 mod pass;
 pub(crate) mod rule;
+mod second_factor;
 
 use std::{
     collections::BTreeMap,
@@ -14,13 +15,13 @@ use std::{
 use scp_cluster::Consistency;
 use scp_model::{
     Timestamp,
-    staff::{Login, Person, Refusal, Reply, Request},
+    staff::{Login, LoginCode, Person, Refusal, Reply, Request},
 };
 use scp_state::State;
 
 use self::pass::Claims;
 use crate::{
-    Server,
+    Code, Server,
     attempts::{self, StaffMember},
     providers::users::disabled,
     v1::Problem,
@@ -74,7 +75,7 @@ impl StaffLogins {
         let (server, cluster) = (&self.server, &*self.server.shared.cluster);
         let state = cluster.read(Consistency::Stale).await.map_err(|_| Refusal::Unavailable)?.state;
         let mut member = StaffMember::default();
-        let (login, client) = match request {
+        let (login, code, client) = match request {
             Request::Methods => return Ok(Reply::Methods(directory::methods(&state))),
             Request::StartOidc { provider, redirect_uri } => {
                 return directory::start_oidc(server, &state, &provider, &redirect_uri)
@@ -93,16 +94,19 @@ impl StaffLogins {
                 });
                 return self.recheck(&state, login.ok_or(Refusal::Denied)?).await.map(Reply::Login);
             }
-            Request::Password { user, password, client } => {
-                (directory::password(server, &state, &user, &password, client, &mut member).await, client)
-            }
+            Request::Password { user, password, code, client } => (
+                directory::password(server, &state, &user, &password, client, &mut member).await,
+                Some(code),
+                client,
+            ),
             Request::FinishOidc { redirect_uri, query, pending, client } => (
                 directory::finish_oidc(server, &state, &redirect_uri, &query, &pending, &mut member).await,
+                None,
                 client,
             ),
         };
 
-        let login = async { self.admit(&state, login?, client).await }.await;
+        let login = async { self.admit(&state, login?, code.as_ref(), client).await }.await;
         let failure = match &login {
             Ok(login) if login.person.groups.is_empty() => {
                 Some("the person is in no group of a staff-only site")
@@ -111,24 +115,46 @@ impl StaffLogins {
             Err(problem) => Some(problem.detail.as_str()),
         };
         attempts::staff_login(server, member, client, failure).await;
-        login.map(Reply::Login).map_err(directory::refusal)
+
+        login.map(Reply::Login).map_err(|problem| {
+            if problem.code != Code::SecondFactorRequired.text() {
+                directory::refusal(problem)
+            } else if code.is_some() {
+                Refusal::NoAuthenticator
+            } else {
+                Refusal::SingleFactorProvider
+            }
+        })
     }
 
-    /// Applies the city's own records to a login that a directory has accepted.
-    async fn admit(&self, state: &State, mut login: Login, client: IpAddr) -> Result<Login, Problem> {
+    /// Applies the city's own records to a login that a directory has accepted. Only a login with a password has a `code`.
+    async fn admit(
+        &self,
+        state: &State,
+        mut login: Login,
+        code: Option<&LoginCode>,
+        client: IpAddr,
+    ) -> Result<Login, Problem> {
         if is_disabled(state, &login.person) {
             return Err(disabled(&login.person.user));
         }
         login.person.user = names::assign(&self.server, state, &login.person, Some(client)).await?;
+
+        // A person whom no site admits may have no user to check a code against.
+        if second_factor::is_lacking(state, &login) && !login.person.groups.is_empty() {
+            let code = code.ok_or_else(second_factor::missing)?;
+            Box::pin(second_factor::check(&self.server, &login, code, client)).await?;
+            login.has_code = true;
+        }
         Ok(login)
     }
 
     async fn recheck(&self, state: &State, login: Login) -> Result<Login, Refusal> {
-        let Login { person, expires_at } = login;
-        if is_disabled(state, &person) {
+        if is_disabled(state, &login.person) || second_factor::is_lacking(state, &login) {
             return Err(Refusal::Denied);
         }
 
+        let Login { person, expires_at, has_code } = login;
         let answer = directory::recheck(&self.server, state, &person).await;
         let now = self.server.shared.cluster.now();
         let confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner).resolve(
@@ -144,7 +170,7 @@ impl StaffLogins {
             Err(_) if names::may_keep(state, &person) => {}
             Err(_) => return Err(Refusal::Unavailable),
         }
-        Ok(Login { person, expires_at })
+        Ok(Login { person, expires_at, has_code })
     }
 }
 

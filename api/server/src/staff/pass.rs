@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn a_pass_is_valid_only_unchanged_for_its_audience_and_until_it_expires() {
         let key = SigningKey::from_bytes(&[7; 32]);
-        let login = Login { person: Default::default(), expires_at: Timestamp(900) };
+        let login = Login { person: Default::default(), expires_at: Timestamp(900), has_code: false };
         let claims = Claims { signer: NodeId(u64::MAX), expires_at: Timestamp(60), login: login.clone() };
         let pass = claims.sign("site", |message| key.sign(message).to_bytes());
         let check = |pass: &str, audience: &str, now: u64| {

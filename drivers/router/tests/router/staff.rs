@@ -32,7 +32,7 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
     let flag = has_left.clone();
     let groups = ["clerks".to_owned(), "choir".to_owned()].into();
     let person = Person { subject: "town  account".into(), user: "joao".into(), groups, ..Person::default() };
-    let login = Login { person, expires_at: Timestamp(u64::MAX) };
+    let login = Login { person, expires_at: Timestamp(u64::MAX), has_code: false };
     tokio::spawn(async move {
         let mut audiences = BTreeMap::<String, String>::new();
         loop {
@@ -43,9 +43,11 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
                 false => staff::Reply::Refused(Refusal::Denied),
             };
             let reply = match request {
-                Request::Methods => {
-                    staff::Reply::Methods(Methods { has_password: true, providers: vec!["entra".into()] })
-                }
+                Request::Methods => staff::Reply::Methods(Methods {
+                    has_password: true,
+                    providers: vec!["entra".into()],
+                    offered_secret: None,
+                }),
                 Request::Password { user, password, .. } => admit(user == "joão" && password == "a b&c"),
                 Request::StartOidc { redirect_uri, .. } => staff::Reply::Redirect(Redirect {
                     url: format!("{redirect_uri}?code=1"),

@@ -127,13 +127,15 @@ fn routing() -> Routing {
 /// Stands in for `scpd`, and accepts the secret `pass` for every kind of login.
 async fn answer_logins(socket: UnixListener) {
     let person = Person { user: "ana".into(), groups: ["clerks".into()].into(), ..Person::default() };
-    let login = Login { person, expires_at: Timestamp(u64::MAX) };
+    let login = Login { person, expires_at: Timestamp(u64::MAX), has_code: false };
     while let Ok((mut stream, _)) = socket.accept().await {
         let Ok(request) = staff::receive(&mut stream).await else { continue };
         let reply = match request {
-            Request::Methods => {
-                Reply::Methods(Methods { has_password: true, providers: vec!["town".into()] })
-            }
+            Request::Methods => Reply::Methods(Methods {
+                has_password: true,
+                providers: vec!["town".into()],
+                offered_secret: None,
+            }),
             Request::StartOidc { redirect_uri, .. } => {
                 Reply::Redirect(Redirect { url: redirect_uri, pending: "pass".into() })
             }

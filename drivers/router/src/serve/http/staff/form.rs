@@ -13,8 +13,10 @@ const STYLE: &str = ":root{color-scheme:light dark;font:1rem/1.5 system-ui,sans-
     input,button{display:block;box-sizing:border-box;width:100%;margin:.25rem 0 1rem;padding:.6rem;font:inherit}\
     [role=alert]{border-left:4px solid #d33;padding-left:.75rem}";
 const PASSWORD_FIELDS: &str = "<label>User name<input name=\"user\" autocomplete=\"username\" autocapitalize=\"none\" required autofocus></label>\n\
-    <label>Password<input name=\"password\" type=\"password\" autocomplete=\"current-password\" required></label>\n\
-    <button type=\"submit\">Log in</button>";
+    <label>Password<input name=\"password\" type=\"password\" autocomplete=\"current-password\" required></label>\n";
+const CODE_FIELD: &str = "<label>Code from your authenticator app, if you have set it up\
+    <input name=\"code\" autocomplete=\"one-time-code\"></label>\n";
+const SUBMIT_BUTTON: &str = "<button type=\"submit\">Log in</button>";
 const HEADERS: [(&str, &str); 3] = [
     (
         "content-security-policy",
@@ -35,18 +37,34 @@ pub(super) enum Notice {
 /// Renders the login form. `query` is percent-encoded.
 pub(super) fn login(site: &str, query: &str, methods: &Methods, notice: Option<Notice>) -> Response<Content> {
     let mut html = format!("<p><strong>{}</strong> is for staff only.</p>\n", escape(site));
+    let enrols = matches!(notice, Some(Notice::Refused(Refusal::NoAuthenticator)));
     let notice = notice.map(describe);
     html.extend(notice.iter().map(|(_, text)| format!("<p role=\"alert\">{text}</p>\n")));
     let query = query.replace('&', "&amp;");
     let form = |fields: &str| format!("<form method=\"post\" action=\"/?{query}\">\n{fields}</form>\n");
+
     if methods.has_password {
-        html += &form(PASSWORD_FIELDS);
+        let code = match &methods.offered_secret {
+            Some(secret) if enrols => enrolment(secret) + CODE_FIELD,
+            Some(_) => CODE_FIELD.to_owned(),
+            None => String::new(),
+        };
+        html += &form(&format!("{PASSWORD_FIELDS}{code}{SUBMIT_BUTTON}"));
     }
     for name in &methods.providers {
         let name = escape(name);
         html += &form(&format!("<button name=\"provider\" value=\"{name}\">Log in with {name}</button>"));
     }
     page(notice.map_or(StatusCode::OK, |(status, _)| status), "Log in", &html)
+}
+
+/// Shows the secret for a new authenticator, and posts it with the form.
+fn enrolment(secret: &str) -> String {
+    let secret = escape(secret);
+    format!(
+        "<p>Key for your authenticator app: <a href=\"otpauth://totp/Staff?secret={secret}\"><code>{secret}</code></a></p>\n\
+         <input type=\"hidden\" name=\"secret\" value=\"{secret}\">\n"
+    )
 }
 
 fn describe(notice: Notice) -> (StatusCode, String) {
@@ -58,6 +76,18 @@ fn describe(notice: Notice) -> (StatusCode, String) {
         Notice::Refused(Refusal::PasswordMustChange) => (
             StatusCode::FORBIDDEN,
             "Your password has expired or was reset. Change it in Windows, then log in again.".to_owned(),
+        ),
+        Notice::Refused(Refusal::WrongCode) => (
+            StatusCode::FORBIDDEN,
+            "The code is missing, wrong or already used. If you have lost your authenticator, ask your administrator.".to_owned(),
+        ),
+        Notice::Refused(Refusal::NoAuthenticator) => (
+            StatusCode::FORBIDDEN,
+            "You need a second factor. Enter the key below in an authenticator app, then log in with the app's current code.".to_owned(),
+        ),
+        Notice::Refused(Refusal::SingleFactorProvider) => (
+            StatusCode::FORBIDDEN,
+            "You need a second factor, and this provider is not known to check one. Ask your administrator.".to_owned(),
         ),
         Notice::Refused(Refusal::Throttled) => {
             (StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please try again later.".to_owned())

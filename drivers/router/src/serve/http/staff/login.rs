@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::{Method, Response, body::Incoming};
-use scp_model::staff::{AccessRule, Login, PASS_BYTES_MAX, Refusal, Reply, Request};
+use scp_model::staff::{AccessRule, Login, LoginCode, PASS_BYTES_MAX, Refusal, Reply, Request};
 use tokio::time::timeout;
 
 use super::{
@@ -111,7 +111,9 @@ impl<'a> Attempt<'a> {
             return self.start_oidc(provider).await;
         }
         let (user, password) = (field(&form, "user").trim().to_owned(), field(&form, "password"));
-        self.log_in(Request::Password { user, password, client: visitor.address.unwrap_or(client.ip) }).await
+        let code = LoginCode { code: field(&form, "code"), new_secret: field(&form, "secret") };
+        self.log_in(Request::Password { user, password, code, client: visitor.address.unwrap_or(client.ip) })
+            .await
     }
 
     async fn start_oidc(&self, provider: String) -> Answer {
@@ -129,10 +131,17 @@ impl<'a> Attempt<'a> {
 
     async fn log_in(&self, request: Request) -> Answer {
         let sessions = &self.visit.client.server.sessions;
+        // After a mistyped first code, offer the same secret again, because it is in the person's app by now.
+        let shown_secret = match &request {
+            Request::Password { code, .. } if !code.new_secret.is_empty() => Some(code.new_secret.clone()),
+            _ => None,
+        };
+
         let login = match sessions.log_in(request).await {
             Ok(login) => login,
-            Err(refusal) => return self.form(Some(Notice::Refused(refusal))).await,
+            Err(refusal) => return self.form_with_secret(Some(Notice::Refused(refusal)), shown_secret).await,
         };
+
         let pass = sessions.sign(&login, AUDIENCE.to_owned(), None).await?;
         // Set an empty cookie if the real one is too large, so that a previous user's cookie is replaced in
         // either case.
@@ -154,13 +163,19 @@ impl<'a> Attempt<'a> {
     }
 
     async fn form(&self, notice: Option<Notice>) -> Answer {
-        let Reply::Methods(methods) = self.visit.client.server.sessions.request(Request::Methods).await?
+        self.form_with_secret(notice, None).await
+    }
+
+    async fn form_with_secret(&self, notice: Option<Notice>, shown_secret: Option<String>) -> Answer {
+        let Reply::Methods(mut methods) = self.visit.client.server.sessions.request(Request::Methods).await?
         else {
             return Err(Failure::LoginUnavailable);
         };
         if !methods.has_password && methods.providers.is_empty() {
             return Err(Failure::NoDirectory);
         }
+
+        methods.offered_secret = methods.offered_secret.map(|new| shown_secret.unwrap_or(new));
         Ok(form::login(&self.route.host, &self.query(&self.target), &methods, notice))
     }
 }

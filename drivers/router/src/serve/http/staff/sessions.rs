@@ -110,7 +110,13 @@ impl Sessions {
         let verified = self.log_in(request).await.map(Arc::new);
         match &verified {
             Ok(login) => self.remember(pass, login.clone()),
-            Err(Refusal::Denied | Refusal::PasswordMustChange) => drop(lock(&self.cache).remove(&pass)),
+            Err(
+                Refusal::Denied
+                | Refusal::PasswordMustChange
+                | Refusal::WrongCode
+                | Refusal::NoAuthenticator
+                | Refusal::SingleFactorProvider,
+            ) => drop(lock(&self.cache).remove(&pass)),
             Err(Refusal::Throttled | Refusal::Unavailable) => {}
         }
         verified

@@ -1,5 +1,7 @@
 //! PHP's settings in a package: `.user.ini`, which PHP in Apache does not read, and the files for Cloud Foundry's buildpack.
 
+use std::collections::BTreeMap;
+
 use scp_model::app::{CODE_DIR, WEB_PREPEND};
 
 use super::{Detection, Topic, index::Index};
@@ -35,54 +37,64 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
     for file in served {
         match path::parent(file)[root.len()..].trim_start_matches('/') {
             "" => adopt(index, file, found),
-            directory => close_if_guarded(index, file, directory, found),
+            directory => adopt_for_directory(index, file, directory, found),
         }
     }
 }
 
 fn adopt(index: &Index<'_>, file: &str, found: &mut Detection) {
-    let text = index.text(file);
-    let stated =
-        settings(&text).filter(|(_, name, value)| !value.is_empty() && !OF_THE_SERVER.contains(name));
-    for (line, name, value) in stated {
-        if name == PREPEND {
-            prepend(index, file, line, value, found);
-        } else if has_path(name, value) {
-            let reason = format!("{name} has no effect here. Put its settings under [php] in scp.toml");
-            found.note_at(Topic::Warning, file, line, reason);
-        } else {
-            found.settings.php.insert(name.to_owned(), value.to_owned());
-        }
+    let mut adopted = read(index, file, Scope::Site, found);
+    if let Some(script) = adopted.remove(PREPEND).filter(|script| !is_off(script)) {
+        adopted.insert(WEB_PREPEND.to_owned(), script);
+    }
+    found.settings.php.extend(adopted);
+}
+
+fn adopt_for_directory(index: &Index<'_>, file: &str, directory: &str, found: &mut Detection) {
+    let adopted = read(index, file, Scope::of_directory(&format!("/{directory}")), found);
+    if !adopted.is_empty() {
+        found.serving.php_directories.insert(directory.to_owned(), adopted);
     }
 }
 
-/// A prepended script is often the site's login or firewall, so the site does not run without it.
-fn prepend(index: &Index<'_>, file: &str, line: usize, script: &str, found: &mut Detection) {
+/// The settings of a file that have a meaning here. A prepended script is often a login or a firewall, so `guarded` is
+/// closed if the package lacks it.
+fn read(index: &Index<'_>, file: &str, guarded: Scope, found: &mut Detection) -> BTreeMap<String, String> {
+    let text = index.text(file);
+    let mut adopted = BTreeMap::new();
+
+    for (line, name, value) in settings(&text).filter(|(_, name, _)| !OF_THE_SERVER.contains(name)) {
+        if name == PREPEND {
+            match prepended(index, file, value) {
+                Some(script) => _ = adopted.insert(name.to_owned(), script),
+                None => found.restrictions.push(Restriction {
+                    file: file.to_owned(),
+                    line: Some(line),
+                    scope: guarded.clone(),
+                }),
+            }
+        } else if has_path(name, value) {
+            let reason = format!("{name} has no effect here. Put its settings under [php] in scp.toml");
+            found.note_at(Topic::Warning, file, line, reason);
+        } else if !value.is_empty() {
+            adopted.insert(name.to_owned(), value.to_owned());
+        }
+    }
+    adopted
+}
+
+/// The value of `auto_prepend_file` on the platform; `None` if the package lacks the script.
+fn prepended(index: &Index<'_>, file: &str, script: &str) -> Option<String> {
     if is_off(script) {
-        return;
+        return Some("none".to_owned());
     }
 
     // An absolute path starts with the directories of the former server.
     let mut endings = script.match_indices('/').map(|(at, _)| script[at + 1..].to_owned());
     let beside = path::normalise(&path::join(path::parent(file), script)).ok();
-    let own = beside.filter(|beside| index.has(beside)).or_else(|| endings.find(|ending| index.has(ending)));
-    match own {
-        Some(own) => _ = found.settings.php.insert(WEB_PREPEND.to_owned(), format!("{CODE_DIR}/{own}")),
-        None => found.restrictions.push(Restriction {
-            file: file.to_owned(),
-            line: Some(line),
-            scope: Scope::Site,
-        }),
-    }
-}
-
-/// Settings apply to the whole site here, so a directory with a prepended script of its own is closed.
-fn close_if_guarded(index: &Index<'_>, file: &str, directory: &str, found: &mut Detection) {
-    let text = index.text(file);
-    if let Some((line, ..)) = settings(&text).find(|(_, name, value)| *name == PREPEND && !is_off(value)) {
-        let scope = Scope::of_directory(&format!("/{directory}"));
-        found.restrictions.push(Restriction { file: file.to_owned(), line: Some(line), scope });
-    }
+    let own =
+        beside.filter(|beside| index.has(beside)).or_else(|| endings.find(|ending| index.has(ending)))?;
+    Some(format!("{CODE_DIR}/{own}"))
 }
 
 fn is_off(script: &str) -> bool {

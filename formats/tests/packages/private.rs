@@ -210,6 +210,7 @@ fn rules_that_apache_would_not_read_are_closed_or_refused() {
         ("put p/.htaccess 'Require all denied'; put p/admin/.htaccess 'Require all denied'", "push: ;"),
         ("rm p/scp.toml; put p/.htaccess 'Require valid-user'", "push: ;"),
         ("put p/admin/.user.ini 'auto_prepend_file = gate.php'", "push: /admin /admin/a;"),
+        ("put p/admin/gate.php '<?php'; put p/admin/.user.ini 'auto_prepend_file = gate.php'", "push: ;"),
         ("put p/.user.ini 'auto_prepend_file = /etc/gate.php'", "error: .user.ini:1: & whole site"),
     ];
     check(&rows, |script| closed(&format!("{OWN_SERVER}; {script}")));

@@ -162,12 +162,21 @@ pub struct AppServing {
     pub login_file: Option<String>,
     /// The page in the document root with which Apache answers for paths that are no files.
     pub fallback_page: Option<String>,
+    /// PHP's settings for directories below the document root, as in their `.user.ini`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub php_directories: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl From<Serving> for AppServing {
     fn from(it: Serving) -> Self {
-        let Serving { allowed, denied, login_file, fallback_page } = it;
-        Self { allowed: Vec::from_iter(allowed), denied: Vec::from_iter(denied), login_file, fallback_page }
+        let Serving { allowed, denied, login_file, fallback_page, php_directories } = it;
+        Self {
+            allowed: Vec::from_iter(allowed),
+            denied: Vec::from_iter(denied),
+            login_file,
+            fallback_page,
+            php_directories,
+        }
     }
 }
 
@@ -175,13 +184,19 @@ impl TryFrom<AppServing> for Serving {
     type Error = String;
 
     fn try_from(it: AppServing) -> Result<Self, String> {
-        let AppServing { allowed, denied, login_file, fallback_page } = it;
+        let AppServing { allowed, denied, login_file, fallback_page, php_directories } = it;
         let is_bad = |path: &&String| path.is_empty() || path.split('/').any(|part| part == "..");
-        if let Some(bad) = allowed.iter().chain(&denied).chain(&login_file).chain(&fallback_page).find(is_bad)
-        {
+        let files = allowed.iter().chain(&denied).chain(&login_file).chain(&fallback_page);
+        if let Some(bad) = files.chain(php_directories.keys()).find(is_bad) {
             return Err(format!("{bad:?} is empty or has \"..\""));
         }
+
+        let settings = php_directories.values().flatten().flat_map(|(name, value)| [name, value]);
+        if settings.chain(php_directories.keys()).any(|text| text.contains(char::is_control)) {
+            return Err("a PHP setting must be one line".to_owned());
+        }
+
         let (allowed, denied) = (allowed.into_iter().collect(), denied.into_iter().collect());
-        Ok(Self { allowed, denied, login_file, fallback_page })
+        Ok(Self { allowed, denied, login_file, fallback_page, php_directories })
     }
 }

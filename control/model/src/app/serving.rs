@@ -2,7 +2,7 @@
 //!
 //! The list has two forms with the same meaning: [`Private::by_name`], and [`name_pattern`] for Apache and Tomcat.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,9 @@ pub struct Serving {
     pub login_file: Option<String>,
     /// The page in the document root that is served when the requested path is not a file.
     pub fallback_page: Option<String>,
+    /// PHP's settings for directories below the document root, which their subdirectories inherit.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub php_directories: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// URL paths that no visitor may request. The patterns are regular expressions, which are searched in the decoded path.

@@ -238,6 +238,8 @@ impl Digester {
             commands.chain(&mut it.check.test).for_each(|argument| self.text(argument));
         }
         program.php_settings.values_mut().for_each(|value| self.text(value));
+        let directories = program.serving.iter_mut().flat_map(|serving| serving.php_directories.values_mut());
+        directories.flat_map(BTreeMap::values_mut).for_each(|value| self.text(value));
         cron.values_mut().for_each(|job| self.text(&mut job.command));
     }
 

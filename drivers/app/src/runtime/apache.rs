@@ -1,6 +1,6 @@
 //! Apache for PHP and for static files, with one generated configuration file.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use rustix::{mount::mount_bind_recursive, process::Signal};
 use scp_model::{
@@ -176,10 +176,32 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
     }
 
     let serving = program.serving.clone().unwrap_or_default();
+    if program.runtime == Runtime::Php {
+        text.extend(
+            serving
+                .php_directories
+                .iter()
+                .map(|(directory, settings)| php_section(&format!("{served}/{directory}"), settings)),
+        );
+    }
+
     let mut all = vec![ServedDir { served, dir: documents.to_owned() }];
     all.extend(site.static_dirs.iter().map(|it| ServedDir { served: it.dir.clone(), dir: it.dir.clone() }));
     text.extend(all.iter().map(|it| private::apache(&serving, &it.served, &it.dir)));
     Ok((text, all))
+}
+
+/// Applies the settings of a `.user.ini`, which Apache's PHP does not read, to a directory and all below it.
+fn php_section(directory: &str, settings: &BTreeMap<String, String>) -> String {
+    // Apache treats these characters as wildcards.
+    let literal =
+        |letter: char| if "*?[".contains(letter) { format!("[{letter}]") } else { letter.to_string() };
+    let mut text = format!("<Directory {}>\n", quoted(&directory.chars().map(literal).collect::<String>()));
+
+    for (name, value) in settings {
+        text += &format!("  php_value {} {}\n", quoted(name), quoted(&php::directive_value(value)));
+    }
+    text + "</Directory>\n"
 }
 
 /// Whether `index.php` should handle URLs that match no file. That applies if it is the only script and there

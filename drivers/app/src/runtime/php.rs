@@ -87,3 +87,60 @@ fn ini_value(value: &str) -> String {
         false => format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"")),
     }
 }
+
+/// The error levels, in the order of their bits.
+const ERROR_LEVELS: &str = "ERROR WARNING PARSE NOTICE CORE_ERROR CORE_WARNING COMPILE_ERROR COMPILE_WARNING \
+    USER_ERROR USER_WARNING USER_NOTICE STRICT RECOVERABLE_ERROR DEPRECATED USER_DEPRECATED";
+/// Limits the recursion of [`error_mask`].
+const EXPRESSION_BYTES_MAX: usize = 256;
+
+/// Converts a value of an ini file for Apache's `php_value`, which knows neither keywords nor constants.
+pub(super) fn directive_value(value: &str) -> String {
+    match value.to_ascii_lowercase().as_str() {
+        "on" | "yes" | "true" => "1".to_owned(),
+        "off" | "no" | "false" => "0".to_owned(),
+        _ if value.len() > EXPRESSION_BYTES_MAX => value.to_owned(),
+        _ => error_mask(value).map_or_else(|| value.to_owned(), |mask| mask.to_string()),
+    }
+}
+
+/// Evaluates an expression such as `E_ALL & ~(E_NOTICE | E_STRICT)`. In an ini file, all binary operators have the
+/// same precedence.
+fn error_mask(expression: &str) -> Option<i32> {
+    let expression = expression.trim();
+    let mut depth = 0;
+    for (at, letter) in expression.char_indices().rev() {
+        depth += i32::from(letter == ')') - i32::from(letter == '(');
+        if depth == 0 && "&|^".contains(letter) {
+            let left = error_mask(&expression[..at])?;
+            let right = error_mask(&expression[at + 1..])?;
+            return Some(match letter {
+                '&' => left & right,
+                '|' => left | right,
+                _ => left ^ right,
+            });
+        }
+    }
+
+    if let Some(operand) = expression.strip_prefix('~') {
+        return Some(!error_mask(operand)?);
+    }
+    if let Some(inner) = expression.strip_prefix('(') {
+        return error_mask(inner.strip_suffix(')')?);
+    }
+    match expression.strip_prefix("E_")? {
+        "ALL" => Some(0x7fff),
+        name => ERROR_LEVELS.split_whitespace().position(|level| level == name).map(|bit| 1 << bit),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::directive_value;
+
+    #[test]
+    fn keywords_and_error_levels_become_numbers_for_apache() {
+        let values = ["Off", "yes", "2M", "E_ALL & ~E_NOTICE", "E_ALL & ~(E_NOTICE | E_STRICT)", "a|b", "E_"];
+        assert_eq!(values.map(directive_value), ["0", "1", "2M", "32759", "30711", "a|b", "E_"]);
+    }
+}

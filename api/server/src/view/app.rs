@@ -1,9 +1,11 @@
 //! Applications, and the city's settings for them.
 
+use std::net::SocketAddrV4;
+
 use scp_model::{
     Epoch, Kind, ResourceId, ResourceKey, Subject,
     app::{
-        HealthKind, Template,
+        HealthKind, Template, UNREACHED_REGISTRY,
         order::{InstanceRun, Load},
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
     },
@@ -55,8 +57,11 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     });
     let groups = spec.groups.iter().flatten().map(|id| reference(state, Kind::SecurityGroup, *id));
     let befores = std::iter::once(None).chain(status.releases.values().map(Some));
-    let releases =
-        status.releases.iter().zip(befores).map(|((number, it), before)| release(state, *number, it, before));
+    let releases = status
+        .releases
+        .iter()
+        .zip(befores)
+        .map(|((number, it), before)| release(state, record, *number, it, before));
     let path =
         |own: &str| if own.len() > program.prefix.len() { own.to_owned() } else { program.prefix.clone() };
     v1::App {
@@ -163,7 +168,9 @@ pub(super) fn healthy(state: &State, app: AppRecord<'_>) -> usize {
 pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<String>) {
     let (status, healthy) = (app.status, healthy(state, app));
     let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
-        ReleasePhase::Failed(why) => Some(format!("release {number} failed: {why}")),
+        ReleasePhase::Failed(why) => {
+            Some(format!("release {number} failed: {}", release_failure(state, app, why)))
+        }
         _ => None,
     });
     let trouble = unhealthy(app)
@@ -230,7 +237,39 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
     }
 }
 
-fn release(state: &State, number: u64, release: &Release, before: Option<&Release>) -> v1::AppRelease {
+/// Why a release has failed. The node cannot tell a registry that is down from one that the city's firewall blocks, so
+/// the remedy for both is chosen here.
+fn release_failure(state: &State, app: AppRecord<'_>, why: &str) -> String {
+    let with_remedy = || {
+        let (start, rest) = why.split_once(UNREACHED_REGISTRY)?;
+        let address: SocketAddrV4 = rest.split_once(';')?.0.parse().ok()?;
+        let project = app.resource.project?;
+        let name = state.name_of(Subject::Project(project))?;
+
+        Some(if state.needs_allowance(project, *address.ip(), address.port()) {
+            format!(
+                "{start}the registry at {address} is in the servers' network, which projects do not reach; an administrator \
+                 allows it: scpctl network allow {} tcp:{} --project {name}",
+                address.ip(),
+                address.port()
+            )
+        } else {
+            format!(
+                "{start}{UNREACHED_REGISTRY}{address}; check that it is running. To use a proxy, push with \
+                 --env https_proxy=URL, or see: scpctl proxy set --help"
+            )
+        })
+    };
+    with_remedy().unwrap_or_else(|| why.to_owned())
+}
+
+fn release(
+    state: &State,
+    app: AppRecord<'_>,
+    number: u64,
+    release: &Release,
+    before: Option<&Release>,
+) -> v1::AppRelease {
     let mode = |it: &Template| it.persistence.as_ref().map(|it| (it.share, it.access));
     let changes = |a: &Template, b: &Template| {
         let parts = [
@@ -249,7 +288,11 @@ fn release(state: &State, number: u64, release: &Release, before: Option<&Releas
     v1::AppRelease {
         number,
         phase: release.phase.word().into(),
-        message: if let ReleasePhase::Failed(why) = &release.phase { Some(why.clone()) } else { None },
+        message: if let ReleasePhase::Failed(why) = &release.phase {
+            Some(release_failure(state, app, why))
+        } else {
+            None
+        },
         changes: before.map(|before| changes(&before.template, &release.template)).unwrap_or_default(),
         digest: package.map(|package| package.content.digest.to_string()).unwrap_or_default(),
         created_at: release.created_at.into(),

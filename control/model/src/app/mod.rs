@@ -49,6 +49,9 @@ use crate::{
 pub const PORT: u16 = 8080;
 /// Path of the package inside a sandbox.
 pub const CODE_DIR: &str = "/app";
+/// In the reason of a failed pull, these words precede the address that did not answer and a semicolon.
+pub const UNREACHED_REGISTRY: &str = "the project's network does not reach the registry at ";
+
 /// The PHP setting that is like `auto_prepend_file`, but does not apply to the command line.
 pub const WEB_PREPEND: &str = "scp.web_prepend_file";
 

@@ -234,6 +234,15 @@ impl State {
         is_routable(to) && self.nodes.values().all(accepts)
     }
 
+    /// Whether a TCP port is closed to a project only because it is in the servers' network.
+    pub fn needs_allowance(&self, project: ProjectId, to: Ipv4Addr, tcp_port: u16) -> bool {
+        let Some(project) = self.tenancy.projects.get(&project) else { return false };
+        self.nodes.values().any(|server| {
+            let step = self.perimeter_of(server).judge(&project.egress, to, Payload::Tcp(tcp_port));
+            matches!(step, Some(Step::Servers | Step::Subnet(_)))
+        })
+    }
+
     fn perimeter_of(&self, server: &Node) -> Perimeter {
         Perimeter::new(&self.surroundings_of(server.id), server.profile.mesh_address.ip(), &server.interfaces)
     }

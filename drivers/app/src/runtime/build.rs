@@ -1,8 +1,8 @@
 //! Builds: a shell script for each runtime installs the dependencies into the code's directory, or pulls an image.
 
-use std::io;
+use std::{io, net::SocketAddrV4};
 
-use scp_model::app::{Runtime, settings::Registries};
+use scp_model::app::{Runtime, UNREACHED_REGISTRY, settings::Registries};
 
 use super::{Launch, Site, java};
 use crate::{filesystem::image_dir, tree::Tree};
@@ -42,7 +42,26 @@ pub(crate) fn pull_failure(root: &Tree) -> String {
     let last = errors.trim_end().lines().next_back().unwrap_or_default();
     let known = PULL_FAILURES.iter().find(|(parts, _)| parts.iter().any(|part| last.contains(part)));
     let image = root.read(PULLED_IMAGE).unwrap_or_else(|_| "the image".into());
-    format!("cannot pull {}: {}", image.trim(), known.map_or("the log has skopeo's message", |it| it.1))
+    let image = image.trim();
+
+    match dialled_address(last) {
+        Some(address) => {
+            format!("cannot pull {image}: {UNREACHED_REGISTRY}{address}; the release's status has the remedy")
+        }
+        None => format!(
+            "cannot pull {image}: {}",
+            known.map_or("the log has skopeo's message", |failure| failure.1)
+        ),
+    }
+}
+
+/// The registry's address in a message such as `dial tcp 192.0.2.7:5000: i/o timeout`.
+fn dialled_address(error: &str) -> Option<SocketAddrV4> {
+    if error.contains("proxyconnect") {
+        return None;
+    }
+    let (_, rest) = error.split_once("dial tcp ")?;
+    rest.split_once(": ")?.0.parse().ok()
 }
 
 pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &mut Launch) -> io::Result<()> {

@@ -128,7 +128,7 @@ async fn a_failed_pull_says_why() {
         ("5000/register:1", Some((PASSWORD_VARIABLE, "another")), "--registry-user"),
         ("5000/register:1", Some((USER_VARIABLE, "clerk@other.example")), "--registry-user"),
         ("5000/register:1", None, "no image with that name and tag"),
-        ("5001/register:1", None, "does not reach the registry"),
+        ("5001/register:1", None, ":5001; the release's status"),
     ];
     for (rest, variable, cause) in cases {
         let mut app = registry.app(&node, &format!("{GATEWAY}:{rest}"));

@@ -24,6 +24,9 @@ use super::{
 };
 use crate::secrets;
 
+/// How many of the newest backups of the state are tried for their list of projects. Each try starts restic.
+const DISCOVERY_BACKUPS_MAX: usize = 10;
+
 /// Derives the label that identifies a recovery key in a target. This is a stored format. It is a hash,
 /// because with the public key itself, the target's owner could forge a backup that the recovery code opens.
 fn label_of(recovery_key: PublicKey) -> String {
@@ -146,21 +149,40 @@ impl Job {
         }
 
         for open in all.iter().rev() {
-            let listed = open.connection.run(open.repository.snapshots()).await.map(|it| it.snapshots);
-            let listed = tolerate(listed, "the backups of the city's state cannot be listed")?;
-            let snapshots = self.trusted(open, listed).await?;
-            if let Some(newest) = snapshots.iter().rfind(|snapshot| city_of(snapshot).is_some()) {
-                return self.discover_projects(open, newest.id).await;
+            if let Some(projects) = self.newest_projects(open).await? {
+                return self.discover_projects(open, projects).await;
             }
         }
         Ok(())
     }
 
-    /// Reports the projects that the newest backup of the city lists, and that the restored state lacks because it is
-    /// older, or comes from a target that omits projects.
-    async fn discover_projects(&self, open: &OpenRepository, newest: Digest) -> Result<()> {
-        let projects = open.connection.run(saved_projects(open, newest)).await;
-        for project in tolerate(projects, "the target's list of projects is unreadable")? {
+    /// The projects in the newest readable backup of a lost city's state. Fails unless the backups are damaged, so that the
+    /// listing is repeated: no later job looks for projects.
+    async fn newest_projects(&self, open: &OpenRepository) -> Result<Option<Vec<ProjectPassword>>> {
+        let snapshots = match open.connection.run(open.repository.snapshots()).await {
+            Err(error) if is_lost(&error) => return Ok(None),
+            listing => self.trusted(open, listing?.snapshots).await?,
+        };
+
+        // This city may have saved its own state after a failed listing, and that lacks the later projects.
+        let own = self.backups.state().city.as_ref().map(|city| city.id);
+        let is_of_lost_city = |snapshot: &&Snapshot| city_of(snapshot).is_some_and(|city| Some(city) != own);
+
+        for snapshot in snapshots.iter().rev().filter(is_of_lost_city).take(DISCOVERY_BACKUPS_MAX) {
+            match open.connection.run(saved_projects(open, snapshot.id)).await {
+                Err(error) if is_lost(&error) => {
+                    tracing::warn!(%error, snapshot = %snapshot.id, "a backup's list of projects is unreadable");
+                }
+                projects => return Ok(Some(projects?)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reports those of the projects that the restored state lacks because it is older, or comes from a target that
+    /// omits projects.
+    async fn discover_projects(&self, open: &OpenRepository, projects: Vec<ProjectPassword>) -> Result<()> {
+        for project in projects {
             let key = RepositoryKey { target: self.key.target.clone(), project: Some(project.id) };
             if !self.backups.state().may_discover(&key) {
                 continue;
@@ -277,6 +299,11 @@ pub(super) fn directory_name(directory: Option<KeyDirectory>) -> String {
     directory.map(|directory| directory.to_string()).unwrap_or_default()
 }
 
+/// Whether an error means that the data is gone, so that a retry cannot succeed.
+fn is_lost(error: &Error) -> bool {
+    matches!(error, Error::Missing | Error::Damaged(_) | Error::Unreadable { .. })
+}
+
 /// Ignores an error unless a retry may succeed.
 fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine::Result<T> {
     result.or_else(|error| match error {
@@ -293,7 +320,8 @@ fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine:
 async fn saved_projects(open: &OpenRepository, snapshot: Digest) -> engine::Result<Vec<ProjectPassword>> {
     let json = open.repository.open(snapshot).await?.read_file(PASSWORDS).await?;
     // Drop the parser's error, because it could quote a password.
-    serde_json::from_slice(&json).map_err(|_| Error::Failed(format!("{PASSWORDS} is invalid")))
+    serde_json::from_slice(&json)
+        .map_err(|_| Error::Unreadable { path: PASSWORDS.into(), why: "it is invalid".into() })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use axum::http::Method;
 use scp_model::{
     Actor, Command, Kind, NodeId, ProjectId, Subject, UserId,
     app::{App, status::ReleasePhase},
-    backup_target::{DAY_MS, ReportTarget, RepositoryReport, TargetReport},
+    backup_target::{DAY_MS, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
     command::{DeleteProject, EraseProject},
     database::Database,
     operation::OperationPhase,
@@ -175,6 +175,33 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
     assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");
     city.cluster.must(Command::EraseProject(EraseProject { id: DEFAULT }));
     assert!(city.cluster.snapshot().operations.running.is_empty() && !has_copy());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rebuilt_city_denies_no_backup_before_it_has_listed_them() {
+    let city = FakeCity::risen().await;
+    back_up(&city.cluster);
+    let nas = name("nas");
+    let mut state = city.cluster.snapshot();
+    let access = state.backups.targets[&nas].access.clone();
+    state.expect_recovery(&nas, access, Some(scp_model::Timestamp(0))).expect("the target exists");
+    city.cluster.reset(state);
+
+    let request = json!({ "kind": "project", "name": "later" });
+    city.post("admin", RESTORE, request.clone()).await.problem("wrong_state");
+
+    let mut state = city.cluster.snapshot();
+    let now = state.time;
+    for key in state.repositories_of(&nas) {
+        let status = &mut state.backups.repositories.entry(key).or_default().status;
+        status.done_at.insert(RepositoryTask::Index, now);
+    }
+    city.cluster.reset(state);
+    city.post("admin", RESTORE, request).await.problem("not_found");
+
+    // All backups of this project are later than the time to which the city was rebuilt.
+    let request = json!({ "kind": "project", "name": "default", "as": "copy" });
+    city.post("admin", RESTORE, request).await.expect(202);
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()>
         to: *to,
         new_name: new_name.clone(),
     };
-    saved.follow(app.client().await?.restore_backup(&request).await?, "Restored", app).await
+    saved.follow(app.slow_client().await?.restore_backup(&request).await?, "Restored", app).await
 }
 
 pub(crate) async fn prove(args: &Prove, app: &App) -> Result<()> {

@@ -1,8 +1,15 @@
 //! Routes that start [restores and test restores](crate::operations::restore).
 
+use std::time::Duration;
+
 use axum::http::StatusCode;
+use scp_cluster::Consistency;
 use scp_model::{Name, ProjectId, Subject, backup_target::SavedKind, command::Access, operation::Work};
-use scp_state::backup_targets::{RestorePoint, RestoreQuery};
+use scp_state::{
+    State,
+    backup_targets::{RestorePoint, RestoreQuery},
+};
+use tokio::time::{Instant, sleep};
 
 use super::{catalog, find};
 use crate::{
@@ -18,6 +25,13 @@ use crate::{
     v1::{self, Problem},
     view,
 };
+
+/// How long a restore waits for a rebuilt city to list its backups. It is below the client's timeout for slow requests.
+const LISTING_WITHIN: Duration = Duration::from_secs(25);
+const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A restore's parameters and the backup's project, or why it is refused.
+type Admitted = Result<(Request, Subject), Problem>;
 
 /// Restore a lost or deleted object from a backup target, or create a copy of one. The response does not wait for the operation.
 #[utoipa::path(post, path = "/v1/backups/restore", tag = "resources", request_body = v1::BackupRestore,
@@ -44,7 +58,7 @@ pub(crate) async fn prove_backup(call: Call, Body(body): Body<v1::BackupProve>) 
 async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Answer {
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        let (request, owner) = admit(&call, &body, purpose)?;
+        let (request, owner) = admit_when_listed(&mut call, &body, purpose).await?;
         call.may_read(Access::Content, owner).await?;
         let work = request.work(&call);
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
@@ -60,8 +74,58 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
     )
 }
 
-/// Authorises and validates a restore. Returns its parameters and the backup's project.
-fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Result<(Request, Subject), Problem> {
+/// Like [`admit`], but does not deny a backup that a rebuilt city has yet to find, such as that of a project
+/// which is newer than the restored state.
+async fn admit_when_listed(call: &mut Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
+    let deadline = Instant::now() + LISTING_WITHIN;
+    loop {
+        let admitted = admit(call, body, purpose.clone());
+        if !is_not_found(&admitted) {
+            return admitted;
+        }
+        if !is_being_listed(&call.state) {
+            return admit_later_object(call, body, purpose).unwrap_or(admitted);
+        }
+        if Instant::now() >= deadline {
+            return Err(Problem::new(Code::WrongState, "the rebuilt city is still listing its backups")
+                .remedy("Repeat the restore in a few minutes. See what is listed so far: scpctl backup list --all-projects"));
+        }
+
+        sleep(LISTING_POLL_INTERVAL).await;
+        let newer = call.cluster().read(Consistency::Stale).await?.state;
+        call.state = newer;
+    }
+}
+
+fn is_not_found(admitted: &Admitted) -> bool {
+    admitted.as_ref().is_err_and(|problem| problem.code == Code::NotFound.text())
+}
+
+/// A rebuild to an earlier time hides the later backups from a restore that names no time. An object that has only such
+/// backups returns from the newest one.
+fn admit_later_object(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Option<Admitted> {
+    let hides_backups = call.state.backups.lineage.ancestors.iter().any(|city| city.restored_to.is_some());
+    if !hides_backups || body.to.is_some() || purpose == Purpose::Proof {
+        return None;
+    }
+
+    let until_now = v1::BackupRestore { to: Some(v1::Time(call.state.time)), ..body.clone() };
+    let admitted = admit(call, &until_now, purpose);
+    (!is_not_found(&admitted)).then_some(admitted)
+}
+
+/// Whether a repository of a lost city awaits its first listing, and nothing is known to prevent that.
+fn is_being_listed(state: &State) -> bool {
+    state.backups.targets.iter().any(|(name, target)| {
+        state.repositories_of(name).iter().any(|key| {
+            let may_answer = target.reach.is_empty() || state.backup_worker(key, state.time).is_some();
+            state.is_inherited(key) && may_answer && state.listing_failure(key).is_none()
+        })
+    })
+}
+
+/// Authorises and validates a restore.
+fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let kind =
         SavedKind::from_word(&body.kind).filter(|it| *it != SavedKind::Project || purpose != Purpose::Proof);
     let kind = kind.ok_or_else(|| {

@@ -6,8 +6,12 @@ use axum::Router;
 use scp_cluster::Cluster;
 pub use scp_server::{
     Action, Bundle, Claims, Code, Denial, FromCity, Identity, Options, PasswordCost, Scope, TOKEN_CHARACTERS,
-    Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, release_node, seen_here,
-    staff::StaffLogins, view::device as device_view,
+    Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, seen_here,
+    staff::StaffLogins,
+    view::{
+        device as device_view,
+        drain::{RemovalAdvice, advise_leaving},
+    },
 };
 
 /// One node's API: a router for the network and one for the local socket, which share the same limits.

@@ -10,7 +10,7 @@ use scp_client::{
 use scp_workflow::wait::{LOOK, Looked, Progress, SLOW_WORK_S, probe};
 pub use scp_workflow::wait::{
     database,
-    drain::{drained, warn_of_forced_stops},
+    drain::{broken_services, dispensable, drained, handed_over, warn_of_forced_stops},
     timeout, volume, works,
 };
 use tokio::time::{Instant, timeout_at};

@@ -13,8 +13,9 @@ use scp_model::{
     Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
     alert::Alert,
     app::InstanceKey,
-    explain::{CopiesExplanation, Explanation, Staying},
+    explain::{CopiesExplanation, Explanation},
     image::{Firmware, Image, ImageContent},
+    impact::{Departure, Impact},
     keys::KeyName,
     volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
@@ -88,11 +89,8 @@ pub trait Nodes: Send + Sync + 'static {
 /// Explains the scheduler's placements, and predicts the effect of losing or draining a node.
 #[async_trait]
 pub trait Placement: Send + Sync + 'static {
-    /// Finds a node whose loss would leave a VM without capacity on the other nodes. Returns the node and
-    /// that VM.
-    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)>;
-    /// The node's workloads that could not be placed elsewhere if it were drained now.
-    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying>;
+    /// What pauses or stops if the node departs now, given the present voters.
+    fn impact(&self, state: &State, node: NodeId, departure: Departure) -> Impact;
     /// Explains, for the given state, why a VM is on its node or is waiting.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
     /// Explains the placement of a volume, a database or an application.

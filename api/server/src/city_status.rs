@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_cluster::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot, probe::Recency};
-use scp_model::{NodeId, ProjectId, backup::BackupSchedule};
+use scp_model::{NodeId, ProjectId, backup::BackupSchedule, impact::Departure};
 use scp_state::State;
 
 use super::{
@@ -74,7 +74,11 @@ pub(crate) async fn status(
         futures::join!(of_services.check(services), of_folders.gather(folders), of_balancers);
     let agreement = cluster.agreement();
     let drained = state.nodes_up().filter(|node| node.draining);
-    let stuck_drains = drained.map(|node| (node.id, cluster.staying(state, node.id)));
+    let stuck_drains =
+        drained.map(|node| (node.id, cluster.impact(state, node.id, Departure::Drain).staying));
+    // A city with fewer voters is not expected to survive the loss of one, so skip the rehearsals.
+    let rehearsed = (agreement.voters.len() >= VOTERS_MIN).then(|| state.nodes_up()).into_iter().flatten();
+    let losses = rehearsed.map(|node| (node.id, cluster.impact(state, node.id, Departure::Loss)));
     let seen = Seen {
         by: cluster.node(),
         at: cluster.now(),
@@ -88,10 +92,7 @@ pub(crate) async fn status(
         live: cluster.live_nodes(),
         contacts,
         stuck_drains: stuck_drains.filter(|(_, staying)| !staying.is_empty()).collect(),
-        // A city with fewer nodes is not expected to survive the loss of one, so skip the check.
-        without_spare_room: (state.nodes.len() >= VOTERS_MIN)
-            .then(|| cluster.without_spare_room(state))
-            .flatten(),
+        exposed: view::exposed(state, losses, is_visible),
     };
     let quorum = quorum(&agreement, &seen, reading);
     view::status(state, &agreement, quorum, seen)

@@ -90,7 +90,6 @@ pub use self::{
     call::derived,
     cities::{FromCity, Visitor},
     city_status::seen_here,
-    errors::release_node,
     password::PasswordCost,
     problem::Code,
     routers::Api,

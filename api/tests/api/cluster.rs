@@ -36,7 +36,8 @@ use scp_model::{
     Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceKey,
     Timestamp, VmId,
     alert::Alert,
-    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
+    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
+    impact::{Departure, Impact},
 };
 use scp_state::{State, node_id_of};
 use tokio::sync::{Barrier, mpsc, oneshot, watch};
@@ -91,8 +92,6 @@ pub struct TestCluster {
     pub problems: Mutex<Vec<scp_api::server_health::ServerProblem>>,
     /// The nodes' reachability and status, as this node sees them.
     pub contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// The workloads that a drain could not place elsewhere.
-    pub staying: Mutex<Vec<Staying>>,
     /// The audit log.
     pub audit: Mutex<Vec<AuditEntry>>,
     /// The ranges of audit entries that each node lacks.
@@ -134,7 +133,6 @@ impl TestCluster {
             disk_mib_free: Mutex::default(),
             problems: Mutex::default(),
             contacts: Mutex::default(),
-            staying: Mutex::default(),
             audit: Mutex::default(),
             audit_gaps: Mutex::default(),
             partner: OnceLock::new(),
@@ -416,12 +414,15 @@ impl Nodes for TestCluster {
 
 #[async_trait]
 impl Placement for TestCluster {
-    fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
-        None
-    }
-
-    fn staying(&self, _: &State, _: NodeId) -> Vec<Staying> {
-        self.staying.lock().expect("no panic").clone()
+    fn impact(&self, state: &State, node: NodeId, departure: Departure) -> Impact {
+        let mut voters = self.agreement().voters.into_iter().collect();
+        // No leader runs here, so replace a voter that drains as a leader would.
+        if state.nodes.values().any(|node| node.draining) {
+            let caught_up = state.nodes.keys().copied().collect();
+            let view = scp_scheduler::VoterView { now: self.now(), me: self.node, voters, caught_up };
+            voters = scp_scheduler::choose_voters(state, &view).unwrap_or(view.voters);
+        }
+        scp_scheduler::impact(state, &voters, node, departure, self.now())
     }
 
     async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {

@@ -8,9 +8,8 @@ use scp_api::{
     server::Options,
 };
 use scp_model::{
-    Command, NodeId, PROTOCOL, Timestamp, Unit,
-    command::{DrainNode, MarkNodeDown, UpdateNode},
-    explain::Staying,
+    Command, NodeId, PROTOCOL, Timestamp,
+    command::{DrainNode, MarkNodeDown, SetNodeSchedulable, UpdateNode},
     node::{Compute, Evidence, NodeProfile},
     op::{Failing, OpSubject},
 };
@@ -233,22 +232,34 @@ async fn a_service_that_keeps_failing_is_named_with_its_node_and_its_error() {
 
 #[tokio::test]
 async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
-    let (city, [_, second, _]) = three().await;
+    let (city, [first, second, third]) = three().await;
     let vm = city.vm("web").await;
-    let why = "no other node takes it: third is cordoned".to_owned();
-    *city.cluster.staying.lock().expect("no panic") =
-        vec![Staying { unit: Unit::Vm(vm.parse().expect("an id")), why }];
-    let preview = city.get("admin", "/v1/nodes/second/drain").await.ok();
+    city.place(&vm);
+    for node in [second, third] {
+        city.cluster.must(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: false }));
+    }
+    let preview = city.get("admin", "/v1/nodes/n1/drain").await.ok();
     assert_eq!(preview["staying"][0]["vm"]["name"], "web");
+    let stopped = preview["affected"].as_array().expect("services").iter().find(|it| it["kind"] == "VM");
+    let stopped = stopped.unwrap_or_else(|| panic!("the VM is not in {preview}"));
+    assert_eq!((&stopped["effect"], &stopped["cause"]), (&json!("stops"), &json!("no_place")));
+    assert!(stopped["remedy"].as_str().expect("a remedy").starts_with("scpctl node uncordon "), "{stopped}");
     assert!(!stale(&city).await.1.contains(&"drain_stuck".into()), "nobody drains it yet");
-    city.cluster.must(Command::DrainNode(DrainNode { node: second, keeps_data: false }));
-    let status = city.get("admin", "/v1/status").await.ok();
-    let stuck =
-        status["warnings"].as_array().expect("warnings").iter().find(|it| it["code"] == "drain_stuck");
-    assert_eq!(
-        stuck.expect("it is told")["message"],
-        "the drain of second cannot end: VM web stays: no other node takes it: third is cordoned"
+
+    city.cluster.must(Command::DrainNode(DrainNode { node: first, keeps_data: false }));
+    let stuck = crate::redundancy::warning(&city, "drain_stuck:n1").await;
+    let message = stuck["message"].as_str().expect("a message");
+    assert!(
+        message.starts_with("the drain of n1 cannot end: VM web stays: no other node takes it: "),
+        "{message}"
     );
+    assert!(message.contains("third is cordoned"), "{message}");
+
+    // The refusal does not advise the drain that is in progress.
+    let refused = city.delete("admin", "/v1/nodes/n1").await.problem("in_use");
+    assert!(refused["detail"].as_str().expect("a detail").starts_with("n1 is drained, but"), "{refused}");
+    let remedy = refused["remedy"].as_str().expect("a remedy");
+    assert!(remedy.contains("scpctl node uncordon ") && !remedy.contains("drain"), "{refused}");
 }
 
 #[tokio::test]

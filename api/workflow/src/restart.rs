@@ -47,6 +47,9 @@ pub struct Before {
     pub has_others: bool,
     /// The volumes and databases whose replica on the node was not in sync.
     pub stale: Vec<String>,
+    /// The services that did not answer. The restart does not wait for them.
+    #[serde(default)]
+    pub broken: Vec<String>,
 }
 
 pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
@@ -94,7 +97,8 @@ pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Resu
     let has_others = has_others(&may_restart(client, server).await?, &server.id);
     let mut stale = stale_on(client, &server.id).await?;
     stale.truncate(STALE_MAX);
-    let before = Before { was_cordoned: !server.schedulable, has_others, stale };
+    let broken = drain::broken_services(client, server).await?;
+    let before = Before { was_cordoned: !server.schedulable, has_others, stale, broken };
     let json = serde_json::json!(before).to_string();
     host.save("before", &json).await.map(|()| before)
 }
@@ -106,18 +110,20 @@ pub async fn vacate(
     client: &Client,
     server: &v1::Node,
 ) -> Result<()> {
-    if !restart.leave_vms {
-        let preview = client.preview_drain(&server.id).await?;
+    if restart.leave_vms {
+        until(host, &server.name, "scpctl status says what is on too few servers", || async {
+            let preview = client.preview_drain(&server.id, v1::Departure::Loss).await?;
+            Ok(preview.waits_for.into_iter().next().map_or(Ok(()), Err))
+        })
+        .await?;
+    } else {
+        let broken = before(host, client, server).await?.broken;
+        let preview = client.preview_drain(&server.id, v1::Departure::Restart).await?;
         client.drain_node_for_restart(&server.id).await?;
         drain::emptied(host, client, &server.name, &preview).await?;
         drain::warn_of_forced_stops(host, client, &server.id).await?;
+        drain::dispensable(host, client, server, v1::Departure::Restart, &broken).await?;
     }
-    until(host, &server.name, "scpctl status says what is on too few servers", || async {
-        let (volumes, databases) = replicated(client).await?;
-        let needed = needed(&server.id, &volumes, &databases);
-        Ok(if needed.is_empty() { Ok(()) } else { Err(format!("needed for {}", needed.join(", "))) })
-    })
-    .await?;
     // Check again that the restart is safe, because the drain and the waits may have taken minutes.
     may_restart(client, server).await.map(drop)
 }
@@ -169,73 +175,19 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
         return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
     }
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
-    let down = voters(&nodes).find(|voter| voter.phase == NodePhase::Down);
-    match down.filter(|_| is_needed_to_agree(&nodes, &server.id)) {
-        Some(down) => Err(refused()
+    let is_voter = |node: &&v1::Node| matches!(node.role, NodeRole::Leader | NodeRole::Voter);
+    let down =
+        nodes.iter().filter(is_voter).find(|voter| voter.id != server.id && voter.phase == NodePhase::Down);
+    let Some(down) = down else { return Ok(nodes) };
+    match client.preview_drain(&server.id, v1::Departure::Loss).await?.loses_quorum {
+        true => Err(refused()
             .because(format!("{} is down: without {name}, too, the city would have no quorum", down.name))
             .remedy(format!("bring {0} back first. See why it is down: scpctl node explain {0}", down.name))),
-        None => Ok(nodes),
+        false => Ok(nodes),
     }
-}
-
-fn voters(nodes: &[v1::Node]) -> impl Iterator<Item = &v1::Node> {
-    nodes.iter().filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Voter))
-}
-
-/// Whether the city would lose its quorum without this node.
-pub fn is_needed_to_agree(nodes: &[v1::Node], id: &str) -> bool {
-    let left = voters(nodes).filter(|voter| voter.id != id && voter.phase != NodePhase::Down);
-    voters(nodes).any(|voter| voter.id == id) && left.count() * 2 <= voters(nodes).count()
 }
 
 /// Whether another node takes workloads.
 pub fn has_others(nodes: &[v1::Node], id: &str) -> bool {
     nodes.iter().any(|it| it.id != id && it.phase == NodePhase::Up)
-}
-
-/// The volumes and databases that have no replica in sync on another node.
-fn needed(node: &str, volumes: &[v1::Resource<Volume>], databases: &[v1::Resource<Database>]) -> Vec<String> {
-    let volumes = volumes.iter().filter(|volume| {
-        let copies = &volume.spec.replicas;
-        // Exclude volumes with only one wanted replica, which never get a second.
-        copies.iter().any(|copy| copy.node.id == node)
-            && volume.spec.wanted_replicas > 1
-            && !copies.iter().any(|copy| copy.node.id != node && copy.up && copy.in_sync)
-    });
-    let databases = databases.iter().filter(|database| {
-        let members = &database.spec.members;
-        let primary = database.spec.primary.as_ref().map(|primary| &primary.id);
-        let is_level = |it: &&v1::DatabaseMember| it.confirmed || Some(&it.node.id) == primary;
-        members.iter().any(|member| member.node.id == node)
-            && database.spec.wanted_members > 1
-            && !members.iter().filter(is_level).any(|member| member.node.id != node && member.up)
-    });
-    let volumes = volumes.map(|volume| format!("volume {}", volume.name));
-    volumes.chain(databases.map(|database| format!("database {}", database.name))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_volume_waits_for_a_level_copy_on_another_server_that_is_up() {
-        let volume = |copies: &[(&str, bool, bool)]| {
-            let copy = |(node, up, in_sync): &(&str, bool, bool)| {
-                json!({ "node": { "id": node, "name": node }, "up": up, "in_sync": in_sync,
-                        "since": "2026-01-01T00:00:00Z" })
-            };
-            let volume = json!({
-                "id": "v", "name": "disk", "generation": 1, "created_at": "2026-01-01T00:00:00Z", "size_mib": 1,
-                "wanted_replicas": 2, "replicas": copies.iter().map(copy).collect::<Vec<_>>(), "boots": false,
-            });
-            [serde_json::from_value::<v1::Resource<Volume>>(volume).expect("a volume")]
-        };
-        let waits = |copies| !needed("a", &volume(copies), &[]).is_empty();
-        assert!(waits(&[("a", true, true)]) && waits(&[("a", true, true), ("b", true, false)]));
-        assert!(waits(&[("a", true, true), ("b", false, true)]));
-        assert!(!waits(&[("a", true, true), ("b", true, true)]) && !waits(&[("b", true, true)]));
-    }
 }

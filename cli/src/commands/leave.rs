@@ -1,12 +1,13 @@
 //! `scpctl leave`.
 
-use scp_client::local::LocalLeft;
+use scp_client::{client::Client, local::LocalLeft, v1};
 
 use crate::{
     app::App,
+    commands::node::impact,
     error::{CliError, Result},
     output::clean,
-    terminal,
+    terminal, wait,
 };
 
 /// Take this server out of its city
@@ -39,8 +40,16 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Ok(());
     };
     let name = status.node_name.unwrap_or(status.node);
+    // If the city cannot be asked, the request to leave fails too, and says why.
+    let client = Client::unix(app.socket())?;
+    if let Ok(preview) = client.preview_drain(&name, v1::Departure::Removal).await {
+        impact::say(app, impact::describe_removal(&name, &preview));
+    }
     let and_erase = if args.erase { ", and erase its data" } else { "" };
     terminal::confirm(&format!("Take {name} out of the city {city}{and_erase}?"), args.yes)?;
+    if let Ok(node) = client.get_node(&name).await {
+        wait::handed_over(app, &client, &node).await?;
+    }
     let spinner = app.spinner(format!("{name} is leaving {city}"));
     let result = local.leave().await;
     spinner.finish_and_clear();

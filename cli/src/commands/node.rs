@@ -1,5 +1,6 @@
 //! `scpctl node`: servers of the city.
 
+pub mod impact;
 mod shown;
 
 use scp_client::{client::Client, local::LocalLocate, v1};
@@ -39,28 +40,13 @@ pub enum Command {
     Uncordon(Name),
     /// Move its VMs to other nodes, and place no further ones on it
     #[command(visible_alias = "evacuate")]
-    Drain {
-        #[command(flatten)]
-        name: Name,
-        /// Do not ask
-        #[arg(long, short)]
-        yes: bool,
-    },
+    Drain(Drain),
     /// Drain the node, reboot its server, and uncordon it
     #[command(visible_alias = "reboot")]
     Restart(restart::Args),
     /// End a node's membership
     #[command(visible_aliases = ["rm", "delete"])]
-    Remove {
-        #[command(flatten)]
-        name: Name,
-        /// It is down and will not come back: what was placed on it is placed elsewhere
-        #[arg(long)]
-        force: bool,
-        /// Do not ask
-        #[arg(long, short)]
-        yes: bool,
-    },
+    Remove(Removal),
     /// Give this server another one's new address, when they do not find each other
     Locate {
         #[command(flatten)]
@@ -89,6 +75,27 @@ pub struct Name {
     /// Name or id of the node
     #[arg(id = "node_name", value_name = "NODE")]
     pub name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Drain {
+    #[command(flatten)]
+    node: Name,
+    /// Do not ask, even if a service would stop
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Removal {
+    #[command(flatten)]
+    node: Name,
+    /// It is down and will not come back: what was placed on it is placed elsewhere
+    #[arg(long)]
+    force: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -123,33 +130,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.talk(format!("{} takes VMs again.", node.name));
             Ok(())
         }
-        Command::Drain { name: Name { name }, yes } => drain(app, client, name, *yes).await,
+        Command::Drain(args) => drain(args, app, client).await,
         Command::Restart(args) => restart::run(args, app, client).await,
-        Command::Remove { name: Name { name }, force, yes } => {
-            let node = client.get_node(name).await?;
-            if *force {
-                app.out.talk(losses(&node.name, &client.preview_drain(&node.id).await?));
-                app.out.talk("Any mail that is still in its queue is lost.");
-                let question = format!(
-                    "Remove {} for good? Its {} start elsewhere, those with ephemeral disks again from their images.",
-                    node.name,
-                    vms(&node)
-                );
-                terminal::confirm(&question, *yes)?;
-            } else if node.down.is_some() {
-                app.out.talk("It is down, so its removal loses any mail that is still in its queue.");
-                // Ask only on a terminal, because scripts written for release 0.3 pass no `--yes` here.
-                if terminal::is_there() {
-                    terminal::confirm(&format!("Remove {} for good?", node.name), *yes)?;
-                }
-            }
-            client.remove_node(&node.id, *force).await?;
-            app.out.talk(format!("{} is no longer a member.", node.name));
-            if *force {
-                app.out.talk("Its disk has the key of the city's CA. Unless you erase it: scpctl encryption replace-keys");
-            }
-            Ok(())
-        }
+        Command::Remove(args) => remove(args, app, client).await,
         Command::Locate { .. } => unreachable!("it needs no city, and was carried out above"),
         Command::Explain(Name { name }) => {
             let node = client.get_node(name).await?;
@@ -159,39 +142,65 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> {
-    match client.preview_drain(name).await {
-        Ok(preview) => {
-            let consequences = consequences(name, &preview);
-            if !consequences.is_empty() {
-                app.out.talk(consequences.trim_end());
-            }
-            let question = format!("Drain {name}?");
-            // Prompt only on a terminal, so that existing scripts that pass no `--yes` keep working.
-            if (preview.vms > 0 || is_blocked(&preview)) && terminal::is_there() {
-                terminal::confirm(&question, yes)?;
-            }
-        }
-        // Continue without the drain preview, which servers of older releases do not support.
-        Err(error) if error.code() == "method_not_allowed" => {}
-        Err(error) => return Err(error.into()),
+async fn drain(args: &Drain, app: &App, client: &Client) -> Result<()> {
+    let node = client.get_node(&args.node.name).await?;
+    let name = &node.name;
+    let preview = client.preview_drain(&node.id, v1::Departure::Drain).await?;
+    impact::say(
+        app,
+        consequences(name, &preview) + &impact::describe(&format!("while {name} is off"), &preview),
+    );
+    // A script needs `--yes` only if a service would stop.
+    let is_notable = preview.vms > 0 || is_blocked(&preview);
+    if preview.stopping().next().is_some() || is_notable && terminal::is_there() {
+        terminal::confirm(&format!("Drain {name}?"), args.yes)?;
     }
-    let node = client.drain_node(name).await?;
-    app.out.talk(format!("{} is being drained: {} to move.", node.name, vms(&node)));
-    if app.global.wait {
-        let node = wait::drained(app, client, &node.id).await?;
-        wait::warn_of_forced_stops(app, client, &node.id).await?;
-        let left = match node.database_members {
-            0 => "",
-            _ => " Databases with a replica there run without it meanwhile.",
-        };
-        let has_only_copy = client.preview_drain(name).await.is_ok_and(|it| !it.only_copies.is_empty());
-        let next = match restart::is_needed_to_agree(&all(app, client).await?, &node.id) {
-            true => "is empty, but while it is off the city has no quorum",
-            false if has_only_copy => "runs nothing, but still has data that no other server has",
-            false => "can be switched off",
-        };
-        app.out.talk(format!("{} {next}.{left} After the maintenance: scpctl node uncordon {0}", node.name));
+
+    let broken = if app.global.wait { wait::broken_services(client, &node).await? } else { Vec::new() };
+    let draining = client.drain_node(&node.id).await?;
+    app.out.talk(format!("{name} is being drained: {} to move.", vms(&draining)));
+    if !app.global.wait {
+        return Ok(());
+    }
+    wait::drained(app, client, &node.id).await?;
+    wait::warn_of_forced_stops(app, client, &node.id).await?;
+    let drained = wait::dispensable(app, client, &node, v1::Departure::Drain, &broken).await?;
+    app.out.talk(impact::verdict(name, &drained));
+    app.out.talk(format!("After the maintenance: scpctl node uncordon {name}"));
+    Ok(())
+}
+
+async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
+    let node = client.get_node(&args.node.name).await?;
+    let name = &node.name;
+    let preview = client.preview_drain(&node.id, v1::Departure::Removal).await?;
+    if args.force {
+        app.out.talk(losses(name, &preview));
+        app.out.talk("Any mail that is still in its queue is lost.");
+    } else if node.down.is_some() {
+        app.out.talk("It is down, so its removal loses any mail that is still in its queue.");
+    }
+    impact::say(app, impact::describe_removal(name, &preview));
+
+    if args.force {
+        let question = format!(
+            "Remove {name} for good? Its {} start elsewhere, those with ephemeral disks again from their images.",
+            vms(&node)
+        );
+        terminal::confirm(&question, args.yes)?;
+    } else {
+        // A script needs no `--yes` here: without force, the city refuses a removal that would stop a service.
+        if (node.down.is_some() || !preview.fewer_replicas.is_empty()) && terminal::is_there() {
+            terminal::confirm(&format!("Remove {name} for good?"), args.yes)?;
+        }
+        wait::handed_over(app, client, &node).await?;
+    }
+    client.remove_node(&node.id, args.force).await?;
+    app.out.talk(format!("{name} is no longer a member."));
+    if args.force {
+        app.out.talk(
+            "Its disk has the key of the city's CA. Unless you erase it: scpctl encryption replace-keys",
+        );
     }
     Ok(())
 }
@@ -201,7 +210,7 @@ pub fn losses(name: &str, preview: &v1::DrainPreview) -> String {
     let disks = preview.disks_lost.iter().map(|vm| format!("the ephemeral disk of {}", vm.name));
     let lost: Vec<String> = preview.only_copies.iter().cloned().chain(disks).collect();
     match lost.is_empty() {
-        true => format!("Other servers have every volume, database and image of {name}."),
+        true => format!("Other servers have the data of every volume, database and image of {name}."),
         false => format!("Removing {name} loses what no other server has: {}.", lost.join(", ")),
     }
 }

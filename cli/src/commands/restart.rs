@@ -4,7 +4,6 @@ use scp_client::{
     client::{Client, collect},
     v1::{self, NodePhase},
 };
-pub use scp_workflow::restart::is_needed_to_agree;
 use scp_workflow::{
     Request,
     restart::{NodeRestart, Reboot, has_others, may_restart, ordered_note},
@@ -14,7 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     app::App,
-    commands::{node, operation, workflow},
+    commands::{
+        node::{self, impact},
+        operation, workflow,
+    },
     error::{CliError, Exit, Result},
     terminal, wait,
 };
@@ -41,19 +43,16 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     let is_operation = workflow::runs_on_servers(&mut request, app).await?;
     let has_others = has_others(&nodes, &server.id);
     let drains = has_others && !args.leave_vms;
+    let departure = if drains { v1::Departure::Restart } else { v1::Departure::Loss };
+    let mut preview = client.preview_drain(&server.id, departure).await?;
     if drains {
-        let preview = &client.preview_drain(&server.id).await?;
-        app.out.talk(node::consequences(name, preview).trim_end());
-        if node::is_blocked(preview) {
-            app.out.talk(format!("What cannot move is off until {name} is back, usually some minutes."));
-        }
+        impact::say(app, node::consequences(name, &preview));
     } else {
+        // These VMs wait for their server, although they would fail over after its loss.
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
+        preview.affected.retain(|service| service.kind != "VM" || service.cause != v1::EffectCause::Restart);
     }
-    // Warn about losing the quorum only if the node is not drained, because a drain makes another node a Raft voter in its place.
-    if !drains && is_needed_to_agree(&nodes, &server.id) {
-        app.out.talk(format!("Nothing in the city can be changed until {name} is back."));
-    }
+    impact::say(app, impact::describe(&format!("until {name} is back"), &preview));
     terminal::confirm(&format!("Restart {name}?"), args.yes)?;
     if !is_operation {
         return workflow::run_here(&request, app).await;

@@ -196,6 +196,7 @@ mod tests {
             applied_index: 120,
             voters: 3,
             survives: 0,
+            stopped_by_one_loss: 0,
             nodes_total: 3,
             nodes_up: 2,
             nodes: vec![v1::NodeBrief {

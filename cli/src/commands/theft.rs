@@ -21,7 +21,7 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
     let client = app.client().await?;
     let before = client.get_encryption().await?;
     if let Some(name) = &args.stolen {
-        app.out.talk(node::losses(name, &client.preview_drain(name).await?));
+        app.out.talk(node::losses(name, &client.preview_drain(name, v1::Departure::Loss).await?));
     }
     let removal = args.stolen.as_ref().map(|name| format!("Remove {name} for good, and replace"));
     terminal::confirm(

@@ -6,7 +6,12 @@ use scp_client::{
 };
 use scp_workflow::wait::SLOW_WORK_S;
 
-use crate::{app::App, commands::operation, error::Result, terminal};
+use crate::{
+    app::App,
+    commands::{node::impact, operation},
+    error::Result,
+    terminal,
+};
 
 /// Install Debian's updates and new platform packages on all servers
 ///
@@ -48,17 +53,16 @@ async fn show_interruptions(app: &App, client: &Client) -> Result<()> {
         app.out.talk("There is no other server: all services are off during a reboot.");
         return Ok(());
     }
+    let mut affected = Vec::new();
+    let mut stops = String::new();
     for node in nodes {
-        let preview = client.preview_drain(&node.id).await?;
-        for it in preview.restarted {
+        let preview = client.preview_drain(&node.id, v1::Departure::Restart).await?;
+        for it in &preview.restarted {
             app.out.talk(format!("VM {} restarts, because it cannot move live: {}.", it.vm.name, it.why));
         }
-        let vms = preview.staying.into_iter().map(|it| format!("VM {}", it.vm.name));
-        let databases =
-            preview.staying_databases.into_iter().map(|it| format!("database {}", it.database.name));
-        for it in vms.chain(databases).chain(preview.staying_apps) {
-            app.out.talk(format!("Cannot move, and is off if {} reboots: {it}.", node.name));
-        }
+        stops += &impact::stops(&format!("if {} reboots", node.name), &preview);
+        affected.extend(preview.affected);
     }
+    impact::say(app, impact::pauses(&affected) + &stops);
     Ok(())
 }

@@ -424,6 +424,12 @@ impl DatabaseStatus {
         self.members.is_empty() && self.generation > 0
     }
 
+    /// Whether a replica can take over without the primary's help: all that may have unique data must be there.
+    pub fn can_fail_over(&self, database: &Database, is_there: impl Fn(NodeId) -> bool) -> bool {
+        let waits = database.durability != Durability::Local;
+        self.confirmed().any(&is_there) && (!waits || self.confirmed().all(&is_there))
+    }
+
     /// The nodes of the confirmed (synchronous) replicas. Every acknowledged transaction is on at least one of them.
     pub fn confirmed(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.is_confirmed).map(|(node, _)| *node)

@@ -42,15 +42,19 @@ pub struct Facts {
     pub failures: Vec<String>,
     /// Total number of status warnings, including those for problems that other fields also count.
     pub warnings: usize,
-    /// Whether the remaining nodes would lack the capacity to restart all VMs after a node fails.
-    pub lacks_spare_room: bool,
+    /// The node whose loss would stop the most services; `None` if no single loss would stop any.
+    pub weakest: Option<WeakestNode>,
     /// Some volume or database has several replicas, and all of them are on one SAN.
     pub depends_on_san: bool,
-    /// The fewest usable replicas that any replicated volume or database has; `None` if the city has no such
-    /// data.
-    pub fewest_replicas: Option<usize>,
     /// Whether the summary may name nodes, which depends on the caller's permissions.
     pub names_shown: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WeakestNode {
+    pub name: String,
+    /// The services that would stop, such as `database shop`.
+    pub stops: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,19 +150,23 @@ fn members(facts: &Facts) -> String {
     format!("{}, {}", count(facts.nodes.len(), "node"), count(facts.voters(), "voter"))
 }
 
+/// Only the loss of a single node is rehearsed, so no more is promised, even if the quorum would allow it.
 fn survival(facts: &Facts) -> String {
     let except = if facts.depends_on_san { ", but not the loss of a SAN" } else { "" };
-    let data_survives = facts.fewest_replicas.map_or(usize::MAX, |replicas| replicas.saturating_sub(1));
-    match facts.survives() {
-        0 if facts.voters() < VOTERS_MIN => "Not highly available".into(),
-        0 => "Losing one more node would lose the quorum".into(),
-        _ if data_survives == 0 => "Not all data would survive the loss of a node".into(),
-        _ if facts.lacks_spare_room => "Not all VMs would survive the loss of a node".into(),
-        nodes => format!("Survives any {}{except}", count(nodes.min(data_survives), "node")),
+    match (facts.survives(), &facts.weakest) {
+        (0, _) if facts.voters() < VOTERS_MIN => "Not highly available".into(),
+        (0, _) => "Losing one more node would lose the quorum".into(),
+        (_, None) => format!("Survives any 1 node{except}"),
+        (_, Some(WeakestNode { name, stops })) => {
+            let node = if facts.names_shown { name } else { "a node" };
+            let (named, more) = stops.split_at(stops.len().min(NAMED_MAX));
+            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            format!("Losing {node} would stop {}{more}", named.join(", "))
+        }
     }
 }
 
-/// Maximum number of nodes that the summary names. The table printed below it lists all nodes.
+/// Maximum number of nodes or services that the summary names. The text printed below it has more.
 const NAMED_MAX: usize = 3;
 
 fn troubles(facts: &Facts) -> String {
@@ -241,12 +249,7 @@ mod tests {
         let full_to_a_tenant = Facts { names_shown: false, ..full.clone() };
         let on_san = Facts { warnings: 1, depends_on_san: true, ..city("vvv") };
         assert!(sentence(&on_san).contains("Survives any 1 node, but not the loss of a SAN."));
-        let crowded = Facts { warnings: 1, lacks_spare_room: true, ..city("vvv") };
         let table = [
-            (
-                crowded,
-                "Works, with 1 warning. Not all VMs would survive the loss of a node. 3 nodes, 3 voters.",
-            ),
             (full, "Degraded: the disk of n2 is full. Survives any 1 node."),
             (full_to_a_tenant, "Degraded: 1 failure. Survives any 1 node."),
             (city("vxv"), "Degraded: n2 does not answer. Losing one more node would lose the quorum."),
@@ -263,7 +266,7 @@ mod tests {
             ),
             (city("vvv"), "Healthy. Survives any 1 node. 3 nodes, 3 voters."),
             (city("vvvl"), "Healthy. Survives any 1 node. 4 nodes, 3 voters."),
-            (city("vvvvvll"), "Healthy. Survives any 2 nodes. 7 nodes, 5 voters."),
+            (city("vvvvvll"), "Healthy. Survives any 1 node. 7 nodes, 5 voters."),
             (city("vVv"), "Degraded: n2 is down (for 12 s). Losing one more node would lose the quorum."),
             (
                 waiting,
@@ -275,7 +278,7 @@ mod tests {
             (warned_alone, "Running, NOT highly available (1 of 3). Add two servers."),
             (to_a_tenant, "Degraded: 1 of 3 nodes is down. Losing one more node would lose the quorum."),
             (pending_alone, "Degraded: 1 VM waiting. Not highly available."),
-            (city("vvvvvLLLL"), "Degraded: 4 of 9 nodes are down. Survives any 2 nodes."),
+            (city("vvvvvLLLL"), "Degraded: 4 of 9 nodes are down. Survives any 1 node."),
             (
                 city("vVV"),
                 "Unavailable: 1 of 3 voters up, 2 needed for a quorum. Changes and failovers wait.",
@@ -327,11 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn the_city_survives_no_more_than_its_data() {
-        let with = |replicas| survival(&Facts { fewest_replicas: Some(replicas), ..city("vvvvv") });
-        assert_eq!(with(1), "Not all data would survive the loss of a node");
-        assert_eq!(with(2), "Survives any 1 node");
-        assert_eq!(with(3), "Survives any 2 nodes");
+    fn the_city_survives_no_more_than_its_services() {
+        let with = |stops: &[&str]| {
+            let stops = stops.iter().map(ToString::to_string).collect();
+            Facts { weakest: Some(WeakestNode { name: "n2".into(), stops }), ..city("vvvvv") }
+        };
+        assert_eq!(survival(&with(&["database a"])), "Losing n2 would stop database a");
+        assert_eq!(survival(&with(&["VM a"; 5])), "Losing n2 would stop VM a, VM a, VM a and 2 more");
+        let to_a_tenant = Facts { names_shown: false, ..with(&["database a"]) };
+        assert_eq!(survival(&to_a_tenant), "Losing a node would stop database a");
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub mod health;
 pub mod holding;
 pub mod id;
 pub mod image;
+pub mod impact;
 pub mod iscsi;
 pub mod keys;
 pub mod label;

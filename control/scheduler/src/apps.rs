@@ -125,6 +125,20 @@ impl<'a> NewInstance<'a> {
         (!is_admitted).then_some(Obstacle::ShareUsed { free: slot.free.memory_mib })
     }
 
+    /// Returns the best feasible node among those that `accepts` matches.
+    pub(crate) fn best_node(self, board: &Board<'a>, accepts: impl Fn(&Slot<'_>) -> bool) -> Option<NodeId> {
+        let mut best = None;
+        for slot in &board.slots {
+            // Ranking is cheaper than the feasibility checks, so only a better node is checked.
+            let ranked = (self.rank(board, slot), slot.node.id);
+            if best.is_none_or(|best| ranked < best) && accepts(slot) && self.obstacle(board, slot).is_none()
+            {
+                best = Some(ranked);
+            }
+        }
+        best.map(|(_, node)| node)
+    }
+
     /// Number of web instances of the same release on the node.
     fn mates_on(self, node: NodeId) -> usize {
         self.app.status.web_of(self.release).filter(|(_, it)| it.node == node).count()
@@ -256,14 +270,12 @@ impl<'a> Plan<'_, 'a> {
 
     /// Returns the best node for a new instance.
     fn node_for(&self, board: &Board<'a>, new: NewInstance<'a>) -> Option<NodeId> {
-        let slots = board.slots.iter().filter(|slot| !self.round.is_suspected(slot.node.id));
         let share = local_share_of(new.template, new.job);
         if share.is_some_and(|share| routing::share_server(self.round, share).is_some()) {
             return None;
         }
         let is_home = |node| share.is_none_or(|share| self.round.state.server_of(share) == Some(node));
-        let feasible = slots.filter(|slot| is_home(slot.node.id) && new.obstacle(board, slot).is_none());
-        feasible.min_by_key(|slot| new.rank(board, slot)).map(|slot| slot.node.id)
+        new.best_node(board, |slot| !self.round.is_suspected(slot.node.id) && is_home(slot.node.id))
     }
 
     fn has_data(&self, release: u64) -> bool {

@@ -1,6 +1,6 @@
 //! The board: each node's free capacity, minus this round's allocations. It decides feasibility and rank
 //! for [`place`](crate::place), [`evacuate`](crate::evacuate), `explain` and
-//! `survives` alike, so that they never disagree.
+//! `impact` alike, so that they never disagree.
 //!
 //! The board is built once per round, in O(nodes), without copying the state. A round's first placements scan every
 //! node; a round with more placements sorts the nodes into an [`Order`], and then examines few nodes for each.

@@ -14,7 +14,7 @@
 use scp_model::{
     Command, Kind, Level, NodeId, ResourceId, ResourceKey, Unit,
     command::{DatabaseStep, ReplacePrimary, SetDormant, StepDatabase},
-    database::{Database, DatabaseStatus, Durability, Member, MemberPhase},
+    database::{Database, DatabaseStatus, Member, MemberPhase},
     disk::Disk,
     holding::Holding,
     node::Node,
@@ -161,8 +161,7 @@ fn replacement(
         let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
         return (is_late || !is_there(former)).then_some(false);
     };
-    let waits = database.durability != Durability::Local;
-    if !status.confirmed().any(is_there) || waits && !status.confirmed().all(is_there) {
+    if !status.can_fail_over(database, is_there) {
         return None;
     }
     let (known, member) = (node(primary)?, status.members.get(&primary)?);
@@ -241,6 +240,17 @@ fn next_member<'a>(
     if status.is_lost() || status.primary.is_none() && !status.members.is_empty() {
         return None;
     }
+    let database = Replicated::find(round.state, ResourceKey { kind: Kind::Database, id })?;
+    database.next_step(&members(round, status), round, board).or_else(|| {
+        let spec = round.state.spec_of::<Database>(id)?;
+        database
+            .nodes()
+            .find(|node| moves_within(round, spec, status, *node))
+            .map(|node| database.removal(node))
+    })
+}
+
+pub(crate) fn members(round: &Round<'_>, status: &DatabaseStatus) -> Vec<Replica> {
     let members = status.members.iter().map(|(&node, member)| Replica {
         node,
         has_everything: Some(node) == status.primary || member.is_confirmed,
@@ -248,14 +258,7 @@ fn next_member<'a>(
         is_removable: Some(node) != status.primary && !member.is_leaving,
         usefulness: 0,
     });
-    let database = Replicated::find(round.state, ResourceKey { kind: Kind::Database, id })?;
-    database.next_step(&members.collect::<Vec<_>>(), round, board).or_else(|| {
-        let spec = round.state.spec_of::<Database>(id)?;
-        database
-            .nodes()
-            .find(|node| moves_within(round, spec, status, *node))
-            .map(|node| database.removal(node))
-    })
+    members.collect()
 }
 
 fn disk_of<'a>(state: &'a State, status: &DatabaseStatus, node: NodeId) -> Option<&'a Disk> {

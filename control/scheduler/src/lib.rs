@@ -14,7 +14,7 @@
 //!                                ├─ trash     PurgeFromTrash: entries that have expired, or block a rebuild
 //!                                └─ residency SetDataRules: pending rules, once all data complies
 //!  choose_voters   Raft voters           explain   reasons for a VM's, volume's or database's placement
-//!  survives        fault tolerance       staying   units that cannot leave a draining node
+//!  impact          what pauses or stops if a node is lost, drained or removed
 //! ```
 //!
 //! All kinds of unit share the rules for when a unit leaves a node ([`departure`]), what it requires of a node
@@ -44,6 +44,7 @@ mod evacuate;
 mod explain;
 pub mod health;
 mod images;
+mod impact;
 mod migrate;
 mod operations;
 mod order;
@@ -55,8 +56,6 @@ mod remedy;
 mod replicated;
 mod residency;
 mod routing;
-mod staying;
-mod survives;
 mod trash;
 mod updates;
 mod view;
@@ -72,8 +71,7 @@ use crate::board::Board;
 pub use crate::{
     departure::REBUILD_MS,
     explain::{explain, explain_app, explain_copies},
-    staying::staying,
-    survives::{Survival, survives, without_spare_room},
+    impact::impact,
     trash::purges_for_full_disks,
     view::{Suspicion, View, VoterView},
     voters::choose_voters,

@@ -50,12 +50,21 @@ fn open(node: &mut Node) {
     node.draining = false;
 }
 
-fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
-    let closed = unit.candidates(board).filter(|slot| slot.node.is_up());
+/// The best of the `eligible` nodes that would take the unit if it were neither cordoned nor draining.
+pub(crate) fn node_to_reopen<'a>(
+    board: &Board<'a>,
+    unit: impl Placeable<'a>,
+    eligible: impl Fn(&Node) -> bool,
+) -> Option<&'a Node> {
+    let closed = unit.candidates(board).filter(|slot| slot.node.is_up() && eligible(slot.node));
     let helps = closed.filter(|slot| obstacle_if(board, unit, slot, open).is_none());
-    let best = helps.min_by_key(|slot| (slot.node.draining, unit.rank(board, slot)))?;
-    let name = &best.node.profile.name;
-    let doing = if best.node.draining { "End the drain of" } else { "Uncordon" };
+    helps.min_by_key(|slot| (slot.node.draining, unit.rank(board, slot))).map(|slot| slot.node)
+}
+
+fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+    let node = node_to_reopen(board, unit, |_| true)?;
+    let name = &node.profile.name;
+    let doing = if node.draining { "End the drain of" } else { "Uncordon" };
     Some(format!("{doing} {name}: `scpctl node uncordon {name}`."))
 }
 
@@ -120,14 +129,23 @@ fn missing_text(missing: Resources) -> String {
     parts.map(|(amount, unit)| format!("{amount} {unit}")).collect::<Vec<_>>().join(" and ")
 }
 
-fn bring_back<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+/// The best of the `eligible` nodes that would take the unit if it were up and open.
+pub(crate) fn node_to_revive<'a>(
+    board: &Board<'a>,
+    unit: impl Placeable<'a>,
+    eligible: impl Fn(&Node) -> bool,
+) -> Option<&'a Node> {
     let revive = |node: &mut Node| {
         open(node);
         node.liveness = scp_model::node::Liveness::Up;
     };
-    let helps = unit.candidates(board).filter(|slot| obstacle_if(board, unit, slot, revive).is_none());
-    let best = helps.min_by_key(|slot| (slot.node.is_up(), unit.rank(board, slot)))?;
-    Some(start_server(&best.node.profile.name))
+    let candidates = unit.candidates(board).filter(|slot| eligible(slot.node));
+    let helps = candidates.filter(|slot| obstacle_if(board, unit, slot, revive).is_none());
+    helps.min_by_key(|slot| (slot.node.is_up(), unit.rank(board, slot))).map(|slot| slot.node)
+}
+
+fn bring_back<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+    Some(start_server(&node_to_revive(board, unit, |_| true)?.profile.name))
 }
 
 pub(crate) fn start_server(name: &Name) -> String {

@@ -25,13 +25,7 @@ type LeavingDisks = BTreeSet<(NodeId, DiskId)>;
 
 pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
-    let lasts = |since| round.view.now.since_ms(since) >= REBUILD_MS;
-    let disks = state
-        .storage
-        .disks
-        .iter()
-        .filter(|(_, disk)| disk.is_leaving || disk.faulty_since.is_some_and(lasts));
-    let disks: LeavingDisks = disks.map(|(key, _)| *key).collect();
+    let disks = leaving_disks(round);
     let mut due: BTreeSet<ResourceId> = state.derived.volumes_to_adjust.iter().copied().collect();
     for (node, disk) in &disks {
         due.extend(state.copies_on(*node, *disk).map(|(volume, _)| volume));
@@ -60,22 +54,7 @@ fn next_step<'a>(
     if copies.resource.is_trashed() && status.replicas.is_empty() || state.fill_defers_replicas(id) {
         return None;
     }
-    let leaving_disk =
-        |node: NodeId| status.replicas.get(&node)?.disk.filter(|disk| disks.contains(&(node, *disk)));
-    let replicas = status.replicas.iter().map(|(&node, replica)| {
-        let is_reachable = state.is_there(node, replica) && !round.is_suspected(node);
-        let is_beside_head = status.head.is_some_and(|head| head.node == node);
-        Replica {
-            node,
-            has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
-            is_unwanted: leaving_disk(node).is_some(),
-            // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
-            is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
-                && !status.has_only_snapshot(node),
-            usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
-        }
-    });
-    let replicas: Vec<Replica> = replicas.collect();
+    let replicas = replicas(round, status, disks);
     copies.next_step(&replicas, round, board).or_else(|| {
         // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
         // it moves afterwards.
@@ -87,10 +66,41 @@ fn next_step<'a>(
         let gives_way = |it: &&Replica| {
             (it.is_removable || !is_there(it.node))
                 && replicas.iter().any(|other| other.node != it.node && is_source(other))
-                && leaving_disk(it.node).is_some_and(|disk| moves_within(state, id, volume, it.node, disk))
+                && leaving_disk(status, disks, it.node)
+                    .is_some_and(|disk| moves_within(state, id, volume, it.node, disk))
         };
         replicas.iter().find(gives_way).map(|it| copies.removal(it.node))
     })
+}
+
+pub(crate) fn leaving_disks(round: &Round<'_>) -> LeavingDisks {
+    let lasts = |since| round.view.now.since_ms(since) >= REBUILD_MS;
+    let disks = round.state.storage.disks.iter();
+    disks
+        .filter(|(_, disk)| disk.is_leaving || disk.faulty_since.is_some_and(lasts))
+        .map(|(key, _)| *key)
+        .collect()
+}
+
+fn leaving_disk(status: &VolumeStatus, disks: &LeavingDisks, node: NodeId) -> Option<DiskId> {
+    status.replicas.get(&node)?.disk.filter(|disk| disks.contains(&(node, *disk)))
+}
+
+pub(crate) fn replicas(round: &Round<'_>, status: &VolumeStatus, disks: &LeavingDisks) -> Vec<Replica> {
+    let replicas = status.replicas.iter().map(|(&node, replica)| {
+        let is_reachable = round.state.is_there(node, replica) && !round.is_suspected(node);
+        let is_beside_head = status.head.is_some_and(|head| head.node == node);
+        Replica {
+            node,
+            has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
+            is_unwanted: leaving_disk(status, disks, node).is_some(),
+            // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
+            is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
+                && !status.has_only_snapshot(node),
+            usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
+        }
+    });
+    replicas.collect()
 }
 
 /// Whether the node's replica has the volume's snapshots, so that a replica move can finish. A missing snapshot of an

@@ -48,9 +48,14 @@ pub fn choose_voters(state: &State, view: &VoterView) -> Option<BTreeSet<NodeId>
         let left = candidates.iter().filter(|node| chosen.iter().all(|taken| taken.id != node.id));
         chosen.push(left.min_by_key(|node| Candidate::new(node, view, &chosen))?);
     }
-    let up = chosen.iter().filter(|node| node.is_up()).count();
     let chosen: BTreeSet<NodeId> = chosen.iter().map(|node| node.id).collect();
-    (up * 2 > chosen.len() && chosen != view.voters).then_some(chosen)
+    (has_quorum(state, &chosen) && chosen != view.voters).then_some(chosen)
+}
+
+/// Whether a majority of the voters is up.
+pub(crate) fn has_quorum(state: &State, voters: &BTreeSet<NodeId>) -> bool {
+    let up = voters.iter().filter(|voter| state.nodes.get(*voter).is_some_and(Node::is_up));
+    up.count() * 2 > voters.len()
 }
 
 fn target(nodes: usize) -> usize {

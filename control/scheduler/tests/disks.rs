@@ -9,6 +9,7 @@ use scp_model::{
     app::settings::AppSupport,
     command::{AddDisk, ChangeResource, DrainNode, RemoveDisk},
     disk::DiskSeen,
+    impact::Departure,
     resource::Spec,
     volume::{Contents, Share, Volume, VolumeStatus},
 };
@@ -305,8 +306,8 @@ fn a_share_blocks_a_drain_until_another_node_can_serve_it() {
     let share = Some(Share::default());
     town.add(id, "files", Spec::Volume(Volume { share, ..Volume::new(1000, 2) }));
     settle(&mut town);
-    let staying = scp_scheduler::staying(&town.state, town.node("n1"));
+    let staying = town.impact("n1", Departure::Drain).staying;
     assert!(matches!(&staying[..], [it] if it.why.contains("NFS server")), "{staying:?}");
     town.report("n2", support());
-    assert!(scp_scheduler::staying(&town.state, town.node("n1")).is_empty());
+    assert!(town.impact("n1", Departure::Drain).staying.is_empty());
 }

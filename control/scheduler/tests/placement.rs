@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use scp_model::{
-    Actor, Command, NodeId, Resources, VmId,
+    Actor, Command, NodeId, Resources, Subject, VmId,
     command::{DrainNode, SetNodeSchedulable},
+    impact::Departure,
     node::Compute,
 };
 use scp_scheduler::{View, plan};
@@ -202,9 +203,9 @@ proptest! {
         }
     }
 
-    /// Verifies the claim of `survives`: after a node is killed, every VM must run elsewhere.
+    /// After a node is killed, exactly the VMs that `impact` does not name as stopped run on a node that is up.
     #[test]
-    fn a_city_that_survives_any_one_node_really_does(
+    fn a_lost_node_stops_exactly_the_predicted_vms(
         nodes in prop::collection::vec(a_node(), 2..5),
         vms in prop::collection::vec(a_vm(), 1..8),
     ) {
@@ -213,16 +214,14 @@ proptest! {
         town.pass_ms(scp_scheduler::health::VANISHING_MS + 10_000);
         (0..4).for_each(|_| { round(&mut town); });
         let up: Vec<NodeId> = town.state.nodes_up().map(|node| node.id).collect();
-        let voters: BTreeSet<NodeId> = up.iter().copied().take(3).collect();
+        let voters = BTreeSet::from([town.node("first")]);
         let images: Vec<_> = town.state.compute.images.keys().copied().collect();
         let copies = town.state.nodes_up().map(|node| town.node_name(node.id).to_owned()).collect::<Vec<_>>();
         for (node, image) in copies.iter().flat_map(|node| images.iter().map(move |image| (node, *image))) {
             town.report(node, vec![scp_model::Report::ImageHeld { image }]);
         }
-        let homeless = scp_scheduler::survives(&town.state, &voters).reasons;
-        prop_assume!(up.len() >= 3 && homeless.is_empty());
         let running: BTreeSet<VmId> =
-            town.state.compute.vms.values().filter(|vm| vm.placement.is_some()).map(|vm| vm.id).collect();
+            town.state.compute.vms.values().filter(|vm| vm.node().is_some_and(|node| up.contains(&node))).map(|vm| vm.id).collect();
         for node in up.iter().filter(|node| **node != town.node("first")) {
             let mut world = town.clone();
             // Delete the VMs that were already waiting: they could take the capacity of the evacuated ones.
@@ -231,13 +230,14 @@ proptest! {
                 world.lead(Command::DeleteVm(scp_model::command::DeleteVm { vm })).expect("deleted");
             }
             let name = town.node_name(*node).to_owned();
+            let impact = scp_scheduler::impact(&world.state, &voters, *node, Departure::Loss, world.now);
             world.kill(&name);
             world.pass_ms(20_000);
             (0..4).for_each(|_| { round(&mut world); });
             for vm in world.state.compute.vms.values().filter(|vm| running.contains(&vm.id)) {
                 let at = vm.node().and_then(|node| world.state.nodes.get(&node));
-                let on_drained = at.is_some_and(|node| node.is_up());
-                prop_assert!(on_drained, "{} did not move off {name}", vm.spec.name);
+                let is_stopped = impact.is_stopped(Subject::Vm(vm.id));
+                prop_assert_eq!(at.is_some_and(|node| node.is_up()), !is_stopped, "{} without {}", &vm.spec.name, &name);
             }
         }
     }

@@ -18,7 +18,7 @@
 //! rounds                                             rounds until nothing is left to do
 //! where                                              prints VMs and where they are
 //! staying n4                                         VMs that a drain would not move, and why
-//! explain web | survives n1,n2,n3 | voters n1 me=n1 caught_up=n2,n3
+//! explain web | loss n2 | voters n1 me=n1 caught_up=n2,n3
 //! ```
 
 mod town;
@@ -31,6 +31,7 @@ use std::{
 use scp_model::{
     Command, NodeId, Report, Resources, Timestamp,
     command::{DeleteVm, DrainNode, RemoveNode, SetNodeSchedulable},
+    impact::{Departure, Effect},
     node::{Compute, Evidence},
     sandbox::Power,
     vm::VmPhase,
@@ -115,7 +116,7 @@ impl Story {
             "where" => self.places(),
             "explain" => self.explain(words.at(1)),
             "staying" => self.staying(words.at(1)),
-            "survives" => self.survives(words.at(1)),
+            "loss" => self.loss(words.at(1)),
             "voters" => self.voters(&words),
             _ => self.change(&words),
         }
@@ -359,23 +360,24 @@ impl Story {
 
     fn staying(&mut self, node: &str) -> String {
         let town = self.town();
-        let (state, node) = (&town.state, town.node(node));
         let name = |unit| match unit {
             scp_model::Unit::Vm(vm) => town.vm_name(vm).to_owned(),
             other => other.to_string(),
         };
-        let staying = scp_scheduler::staying(state, node).into_iter();
+        let staying = town.impact(node, Departure::Drain).staying.into_iter();
         let lines: Vec<String> = staying.map(|it| format!("{} stays: {}\n", name(it.unit), it.why)).collect();
         if lines.is_empty() { "nothing stays\n".into() } else { lines.concat() }
     }
 
-    fn survives(&mut self, voters: &str) -> String {
+    fn loss(&mut self, node: &str) -> String {
         let town = self.town();
-        let voters = voters.split(',').map(|voter| town.node(voter)).collect();
-        let survival = scp_scheduler::survives(&town.state, &voters);
-        let reasons = survival.reasons.iter().map(|reason| format!("  {reason}\n"));
-        format!("any {} nodes, any {} voters\n", survival.nodes, survival.voters)
-            + &reasons.collect::<String>()
+        let impact = town.impact(node, Departure::Loss);
+        let line = |(service, effect): (&scp_model::Subject, &Effect)| {
+            let name = town.state.name_of(*service).expect("a service has a name");
+            format!("  {name} {}\n", if effect.stop().is_some() { "stops" } else { "pauses" })
+        };
+        let quorum = if impact.loses_quorum { "no quorum" } else { "a quorum" };
+        format!("without {node}: {quorum}\n") + &impact.effects.iter().map(line).collect::<String>()
     }
 
     fn voters(&mut self, words: &Words<'_>) -> String {

@@ -65,6 +65,10 @@ pub(crate) async fn leave_without_loss(
         removal::check_backups(&proposer.published.state(), databases, node)
             .await
             .map_err(LifeError::Leave)?;
+        // Redundancy is given up only for an administrator who has drained the node, and so was told what stays.
+        if before.is_some_and(|(was_draining, _)| was_draining) {
+            removal::give_up_surplus(proposer, Actor::Local(node), node).await;
+        }
         remove(proposer).await
     };
     let gone = gone.await;

@@ -17,10 +17,17 @@ use std::{collections::BTreeSet, time::Duration};
 
 use scp_database::Databases;
 use scp_model::{
-    Kind, NodeId, Rejection, Subject, database::Database, holding::Holding, node::Node, outside::CopyContent,
+    Actor, Command, Kind, NodeId, Rejection, Subject, Unit,
+    command::{AssignMember, AssignReplica},
+    database::Database,
+    holding::Holding,
+    impact::{Departure, Impact, StayingCopy},
+    node::Node,
+    outside::CopyContent,
     resource::Of,
 };
 use scp_state::State;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     issuer::Issuer,
@@ -30,6 +37,64 @@ use crate::{
 
 /// Timeout of a yes-or-no query to another node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a removal waits for the node to delete its surplus copies. A database's member first stops its engine.
+const SURPLUS_TIMEOUT: Duration = Duration::from_secs(20);
+const SURPLUS_POLL: Duration = Duration::from_millis(200);
+
+/// What pauses or stops if the node departs now.
+pub(crate) fn impact(proposer: &Proposer, state: &State, node: NodeId, departure: Departure) -> Impact {
+    let voters = proposer.raft.status().borrow().voters.clone();
+    scp_scheduler::impact(state, &voters, node, departure, proposer.clock.now())
+}
+
+/// Removes the replicas and database members of a drained node that every other node has too, so that a city can
+/// shrink below their wanted number. Does nothing if something else would keep the node anyway. The removal that
+/// follows reports what is left.
+pub(crate) async fn give_up_surplus(proposer: &Proposer, actor: Actor, node: NodeId) {
+    let state = proposer.published.state();
+    if !state.nodes.get(&node).is_some_and(|node| node.is_up() && node.draining) {
+        return;
+    }
+    let impact = impact(proposer, &state, node, Departure::Removal);
+    let is_rest_surplus =
+        impact.moving == 0 && impact.staying.is_empty() && impact.copies.iter().all(StayingCopy::is_surplus);
+    if !is_rest_surplus || impact.copies.is_empty() {
+        return;
+    }
+
+    let deadline = Instant::now() + SURPLUS_TIMEOUT;
+    while Instant::now() < deadline {
+        for copy in &impact.copies {
+            let Some(removal) = removal_of(&proposer.published.state(), copy.unit, node) else { continue };
+            // A stale command is repeated in the next turn.
+            if let Err(error) = proposer.command(actor, removal).await {
+                return tracing::warn!(%error, "the surplus copies of a node that leaves stay there");
+            }
+        }
+        let state = proposer.published.state();
+        if state.units_on(node).next().is_none() && state.evictions_on(node).next().is_none() {
+            return;
+        }
+        sleep(SURPLUS_POLL).await;
+    }
+}
+
+/// The command that takes a copy off the node; `None` if it is on its way already.
+fn removal_of(state: &State, unit: Unit, node: NodeId) -> Option<Command> {
+    match unit {
+        Unit::Replica(volume) => {
+            let status = state.storage.volumes.get(&volume)?;
+            let removal = AssignReplica { volume, node, wanted: false, basis: status.revision };
+            status.replicas.contains_key(&node).then_some(Command::AssignReplica(removal))
+        }
+        Unit::Member(database) => {
+            let status = state.storage.databases.get(&database)?;
+            let removal = AssignMember { database, node, wanted: false, basis: status.revision };
+            (!status.members.get(&node)?.is_leaving).then_some(Command::AssignMember(removal))
+        }
+        Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => None,
+    }
+}
 
 /// Why this node cannot be removed now; `None` if the city can continue without it.
 pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Option<Rejection> {

@@ -27,7 +27,8 @@ use scp_model::{
     app::InstanceKey,
     command::{AddDisk, RemoveDisk, RemoveNode},
     disk::{DEFAULT_SAN, DiskSeen},
-    explain::{CopiesExplanation, Explanation, Staying},
+    explain::{CopiesExplanation, Explanation},
+    impact::{Departure, Impact},
     keys::KeyName,
 };
 use scp_raft::OldCopy;
@@ -155,6 +156,9 @@ impl Consensus for ClusterAccess {
             };
             if result.is_err() {
                 return Ok(Answer { index: state.index, result });
+            }
+            if !force {
+                removal::give_up_surplus(&self.proposer, proposal.actor, node).await;
             }
         }
         self.proposer.propose(proposal).await
@@ -287,12 +291,8 @@ impl Nodes for ClusterAccess {
 
 #[async_trait]
 impl Placement for ClusterAccess {
-    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)> {
-        scp_scheduler::without_spare_room(state)
-    }
-
-    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying> {
-        scp_scheduler::staying(state, node)
+    fn impact(&self, state: &State, node: NodeId, departure: Departure) -> Impact {
+        removal::impact(&self.proposer, state, node, departure)
     }
 
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError> {

@@ -21,7 +21,7 @@ use axum::{
     routing::{get, post},
 };
 use data_encoding::BASE32_NOPAD;
-use scp_api::server::{PasswordCost, device_view, password, release_node};
+use scp_api::server::{PasswordCost, RemovalAdvice, advise_leaving, device_view, password};
 use scp_client::{
     input::address,
     local::{
@@ -31,7 +31,10 @@ use scp_client::{
     v1::{self, PROBLEM_JSON, Problem},
 };
 use scp_mesh::JoinToken;
-use scp_model::{Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken};
+use scp_model::{
+    Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken,
+    impact::Departure,
+};
 use tower::ServiceExt;
 use uuid::Uuid;
 
@@ -251,14 +254,26 @@ async fn locate(
 async fn leave(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Failure> {
     let leaving = daemon.clone();
     if let Err(error) = to_its_end(async move { leaving.leave().await }).await {
-        let held = daemon.member().and_then(|member| {
-            let (state, node) = (member.proposer.published.state(), member.proposer.me());
-            let name = state.nodes.get(&node)?.profile.name.to_string();
-            Some(release_node(&name, state.hold(node)?))
-        });
-        return Err(Failure { error, held });
+        return Err(refusal_to_leave(&daemon, error));
     }
     left(&daemon).await
+}
+
+fn refusal_to_leave(daemon: &Daemon, error: LifeError) -> Failure {
+    let Some(member) = daemon.member() else { return error.into() };
+    let state = member.proposer.published.state();
+    let node = member.proposer.me();
+    let name =
+        state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.profile.name.to_string());
+
+    let impact = crate::removal::impact(&member.proposer, &state, node, Departure::Removal);
+    let is_held = matches!(error, LifeError::Leave(Rejection::InUse { .. }));
+    let advice = if is_held { advise_leaving(&state, node, &impact) } else { None };
+    let (detail, held) =
+        advice.map_or((None, None), |RemovalAdvice { detail, remedy }| (detail, Some(remedy)));
+    // The state's rejections have the node's id.
+    let detail = detail.unwrap_or_else(|| error.to_string().replace(&node.to_string(), &name));
+    Failure { error, detail, held }
 }
 
 async fn erase(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Failure> {
@@ -303,13 +318,14 @@ fn make_password() -> String {
 /// An error response of the local socket.
 struct Failure {
     error: LifeError,
+    detail: String,
     /// Instructions for resolving what prevents this server from leaving its city.
     held: Option<String>,
 }
 
 impl From<LifeError> for Failure {
     fn from(error: LifeError) -> Self {
-        Self { error, held: None }
+        Self { detail: error.to_string(), error, held: None }
     }
 }
 
@@ -371,7 +387,7 @@ impl Failure {
             type_uri: format!("/errors/{code}"),
             title: status.canonical_reason().unwrap_or_default().into(),
             status: status.as_u16(),
-            detail: self.error.to_string(),
+            detail: self.detail.clone(),
             code: code.into(),
             reason: None,
             remedy: Some(remedy),

@@ -154,9 +154,10 @@ impl Client {
         self.act(&["v1", "alerts", alert, "test"], None).await
     }
 
-    /// Previews what a drain would do with the node's workloads.
-    pub async fn preview_drain(&self, node: &str) -> Result<DrainPreview> {
-        self.get(&["v1", "nodes", node, "drain"]).await
+    /// Previews what would happen to the node's workloads, and to the city's services, if the node went.
+    pub async fn preview_drain(&self, node: &str, departure: crate::v1::Departure) -> Result<DrainPreview> {
+        let query = crate::v1::DrainPreviewQuery { departure };
+        self.json(Call::new(Method::GET, &["v1", "nodes", node, "drain"]).query(&query)).await
     }
 
     /// Restarts the server, which stops everything that runs on it.

@@ -170,6 +170,104 @@ pub struct DrainPreview {
     /// Data that no other node has, such as `volume archive`. It is copied if there is capacity elsewhere;
     /// otherwise it is unavailable while the server is off.
     pub only_copies: Vec<String>,
+    /// Without the node, nothing can be changed and nothing fails over.
+    #[serde(default)]
+    pub loses_quorum: bool,
+    /// The services that would stop, and then those that would pause. All others are unaffected.
+    #[serde(default)]
+    pub affected: Vec<AffectedService>,
+    /// The volumes and databases that a removal leaves with one replica less, because every other node has one.
+    #[serde(default)]
+    pub fewer_replicas: Vec<String>,
+    /// Number of workloads and replicas that the node has yet to hand over or remove.
+    #[serde(default)]
+    pub moving: u64,
+    /// For a node that drains: what still has to happen before switching it off does no more than `affected` says.
+    #[serde(default)]
+    pub waits_for: Vec<String>,
+    /// For a node that drains: the services that have moved since the drain began, and do not answer yet.
+    #[serde(default)]
+    pub unanswered: Vec<super::ServiceProblem>,
+}
+
+impl DrainPreview {
+    pub fn stopping(&self) -> impl Iterator<Item = &AffectedService> {
+        self.affected.iter().filter(|service| service.effect == ServiceEffect::Stops)
+    }
+}
+
+/// How a server goes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Departure {
+    /// It fails without warning.
+    Loss,
+    /// It is drained of its workloads, keeps its replicas, and reboots.
+    Restart,
+    /// It is drained, and then switched off.
+    #[default]
+    Drain,
+    /// It is drained unless it is down, and then leaves the city for good.
+    Removal,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct DrainPreviewQuery {
+    /// How the server goes; `drain` when absent.
+    #[serde(default)]
+    #[param(inline)]
+    pub departure: Departure,
+}
+
+/// A service that notices when a server goes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AffectedService {
+    /// `application`, `database`, `share`, `volume` or `VM`.
+    pub kind: String,
+    pub service: Reference,
+    pub effect: ServiceEffect,
+    pub cause: EffectCause,
+    /// The cause as a sentence.
+    pub why: String,
+    /// The command line that prevents a stop. Absent for a pause, and if waiting prevents the stop.
+    pub remedy: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceEffect {
+    /// The service waits for the server, for an administrator, or for the rebuild delay to end.
+    Stops,
+    /// The service is interrupted, and continues by itself.
+    Pauses,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EffectCause {
+    /// Another member becomes the database's primary.
+    NewPrimary,
+    /// Commits wait until another member has caught up.
+    Resync,
+    /// Writes wait until the replica on the server is given up.
+    ReplicaLost,
+    /// The service starts on another server.
+    Restart,
+    /// The router's floating IP moves.
+    RouterAddress,
+    /// The service needs a failover, which needs a quorum.
+    NoQuorum,
+    /// The database's commits need a second member, and none is left.
+    NoReplica,
+    /// No other server that is up is sure to have all of the data.
+    OnlyCopy,
+    /// No other server takes the workload.
+    NoPlace,
+    /// During maintenance, VMs wait for their server.
+    Maintenance,
+    /// A database, share or volume of the service pauses or stops.
+    Dependency,
 }
 
 /// A VM that cannot leave its node, or not without a restart.

@@ -61,6 +61,9 @@ pub struct Status {
     pub voters: u64,
     /// Number of arbitrary nodes that may be lost before the city loses its quorum.
     pub survives: u64,
+    /// The most services that the loss of one node would stop; `notes` names them. 0 if `survives` is 0.
+    #[serde(default)]
+    pub stopped_by_one_loss: u64,
     pub nodes_total: u64,
     pub nodes_up: u64,
     /// Empty for a caller who may not see nodes.

@@ -302,7 +302,9 @@ impl<'a> Server<'a> {
     }
 
     async fn vacate(&self, client: &Client) -> Result<()> {
-        if let Some(vm) = client.preview_drain(&self.node.id).await?.disks_lost.first() {
+        if let Some(vm) =
+            client.preview_drain(&self.node.id, v1::Departure::Restart).await?.disks_lost.first()
+        {
             return Err(refused(format!(
                 "VM {} would lose its disk, which only {} has",
                 vm.name, self.node.name

@@ -3,11 +3,13 @@
 use axum::extract::Path;
 use scp_cluster::{
     ClusterError, LeftVms,
+    probe::Recency,
     requests::{GetMailQueue, QUICK, Reboot},
 };
 use scp_model::{
     Command, Digest, JoinTokenId, Level, NodeId, Subject,
     command::{CreateJoinToken, DrainNode, RemoveNode, RevokeJoinToken, SetNodeSchedulable},
+    impact::Departure,
 };
 use scp_state::level::knows;
 use sha2::Digest as _;
@@ -17,9 +19,9 @@ use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
-    errors::release_node,
     invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
+    probes::{Prober, plan},
     v1::{self, JOIN_TOKEN_LIFETIME_S_DEFAULT, JOIN_TOKEN_LIFETIME_S_MAX, Problem},
     view,
 };
@@ -95,15 +97,46 @@ async fn set_schedulable(mut call: Call, node: &str, schedulable: Schedulable) -
     shown(&call, node)
 }
 
-/// Preview what a drain would do with the node's workloads. Changes nothing.
-#[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node", description = "id or name")),
+/// Preview what would pause or stop if the node were drained, restarted, removed or lost. Changes nothing.
+#[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes",
+    params(("node", description = "id or name"), v1::DrainPreviewQuery),
     responses(
         (status = 200, body = v1::DrainPreview),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn preview_drain(call: Call, Path(node): Path<String>) -> Answer {
+pub(crate) async fn preview_drain(
+    call: Call,
+    Path(node): Path<String>,
+    Params(query): Params<v1::DrainPreviewQuery>,
+) -> Answer {
     let node = find(&call, &node)?;
-    let staying = call.cluster().staying(&call.state, node);
-    call.ok(&view::drain_preview(&call.state, node, staying, call.names()))
+    let departure = match query.departure {
+        v1::Departure::Loss => Departure::Loss,
+        v1::Departure::Restart => Departure::Restart,
+        v1::Departure::Drain => Departure::Drain,
+        v1::Departure::Removal => Departure::Removal,
+    };
+    let impact = call.cluster().impact(&call.state, node, departure);
+    let mut preview = view::drain::preview(&call.state, node, &impact, call.names());
+
+    let drains = call.state.nodes.get(&node).is_some_and(|node| node.is_up() && node.draining);
+    if drains || departure == Departure::Loss {
+        let now = call.cluster().impact(&call.state, node, Departure::Loss);
+        preview.waits_for = view::drain::waits_for(&call.state, departure, &impact, &now, call.names());
+    }
+    if drains {
+        preview.unanswered = unanswered(&call, node).await;
+    }
+    call.ok(&preview)
+}
+
+/// Probes the services that have moved during the node's drain, and returns those that do not work.
+async fn unanswered(call: &Call, node: NodeId) -> Vec<v1::ServiceProblem> {
+    let state = &call.state.without_restores();
+    let moved = view::drain::moved_services(state, node);
+    let mut services = plan::all(state, call.cluster().now());
+    services.retain(|service| moved.contains(&service.id));
+    let checked = Prober::new(call.cluster(), state, Recency::Now).check(services).await;
+    view::services::summary(&checked, call.names()).problems
 }
 
 /// Drain a node: move its VMs away, and place no new ones on it.
@@ -179,16 +212,26 @@ pub(crate) async fn remove(
         return answer.and_then(|()| call.no_content());
     }
     let node = find(&call, &node)?;
-    let name = view::node_reference(&call.state, node).name;
     if !query.force {
         check_mail_queue(&call, node).await?;
     }
     let removed = call.commit(Command::RemoveNode(RemoveNode { node, force: query.force })).await;
-    removed.map_err(|problem| match (problem.code == Code::InUse.text(), call.state.hold(node)) {
-        (true, Some(hold)) => problem.remedy(release_node(&name, hold)),
-        (true, None) | (false, _) => problem,
-    })?;
+    removed.map_err(|problem| with_advice(&call, node, problem))?;
     call.no_content()
+}
+
+fn with_advice(call: &Call, node: NodeId, problem: Problem) -> Problem {
+    if problem.code != Code::InUse.text() {
+        return problem;
+    }
+    let impact = call.cluster().impact(&call.state, node, Departure::Removal);
+    let Some(advice) = view::drain::advise_removal(&call.state, node, &impact, call.names()) else {
+        return problem;
+    };
+    match advice.detail {
+        Some(detail) => Problem::new(Code::InUse, detail).remedy(advice.remedy),
+        None => problem.remedy(advice.remedy),
+    }
 }
 
 /// Join tokens that were made and not revoked.

@@ -1,22 +1,34 @@
-//! Drain preview: what would happen to a node's workloads.
+//! Drain preview: what would happen to a node's workloads, what a drain still waits for, and what holds up a removal.
 
-use scp_model::{Kind, NodeId, ResourceKey, Unit, explain::Staying, image::Image, sandbox::Power, vm::Vm};
-use scp_state::State;
+use std::collections::BTreeSet;
 
-use super::Names;
+use scp_model::{
+    EventKind, Kind, NodeId, ResourceKey, Subject, Timestamp, Unit,
+    image::Image,
+    impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
+    message,
+    sandbox::Power,
+    vm::Vm,
+};
+use scp_state::{Hold, State};
+
+use super::{
+    Names,
+    impact::{affected, command_line, title},
+    warnings::named,
+};
 use crate::v1;
 
-pub(crate) fn drain_preview(
-    state: &State,
-    node: NodeId,
-    staying: Vec<Staying>,
-    names: Names,
-) -> v1::DrainPreview {
+/// Maximum number of commands in the remedy of a refused removal.
+const COMMANDS_MAX: usize = 10;
+
+pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names) -> v1::DrainPreview {
+    let staying = &impact.staying;
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|it| it.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
     let (mut staying_vms, mut staying_databases, mut staying_apps) = (Vec::new(), Vec::new(), Vec::new());
-    for it in &staying {
+    for it in staying {
         let Some((kind, unit)) = reference(state, it.unit, names) else { continue };
         let why = names.words(&it.why).to_owned();
         match it.unit {
@@ -34,6 +46,7 @@ pub(crate) fn drain_preview(
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };
     let restarted: Vec<_> = leaving.clone().filter_map(restart).collect();
+    let surplus = impact.copies.iter().filter(|copy| copy.is_surplus());
     v1::DrainPreview {
         live: (leaving.count() - restarted.len()) as u64,
         restarted,
@@ -43,6 +56,136 @@ pub(crate) fn drain_preview(
         staying_apps,
         disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
         only_copies: only_copies(state, node, names),
+        loses_quorum: impact.loses_quorum,
+        affected: affected(state, impact, names),
+        fewer_replicas: surplus.map(|copy| title(state, copy.unit.subject(), names)).collect(),
+        moving: impact.moving as u64,
+        waits_for: Vec::new(),
+        unanswered: Vec::new(),
+    }
+}
+
+/// What has to happen before switching the node off does no more harm than `predicted` for its `departure`.
+/// `now` is the impact of its loss at this moment.
+pub(crate) fn waits_for(
+    state: &State,
+    departure: Departure,
+    predicted: &Impact,
+    now: &Impact,
+    names: Names,
+) -> Vec<String> {
+    let is_lasting = |service: Subject| {
+        let stop = predicted.effects.get(&service).and_then(Effect::stop);
+        stop.is_some_and(|stop| !stop.remedies.is_empty())
+    };
+    let moves = |service: Subject| {
+        departure != Departure::Loss && predicted.staying.iter().all(|it| it.unit.subject() != service)
+    };
+    let is_awaited = |service: Subject, effect: &Effect| match effect {
+        Effect::Stops(stop) => !matches!(stop.cause, Cause::Needs(_)),
+        Effect::Pauses(Pause::Resync) => true,
+        Effect::Pauses(Pause::NewPrimary | Pause::Restart) => moves(service),
+        Effect::Pauses(Pause::ReplicaLost | Pause::RouterAddress | Pause::Needs(_)) => false,
+    };
+    let awaited = now.effects.iter().filter(|(service, effect)| is_awaited(**service, effect));
+    let awaited = awaited.map(|(service, _)| *service).filter(|service| !is_lasting(*service));
+    let services = awaited.map(|service| message::service_depends_on_server(title(state, service, names)));
+    let voters = (now.loses_quorum && !predicted.loses_quorum).then(message::voter_not_replaced);
+    voters.into_iter().chain(services).map(|wait| wait.english()).collect()
+}
+
+/// The ids of the services that got a new place since the node's drain began, or that use one that did.
+pub(crate) fn moved_services(state: &State, node: NodeId) -> BTreeSet<String> {
+    let mut events = state.events.iter().rev().filter(|event| event.subject == Subject::Node(node));
+    let start =
+        events.find(|event| matches!(event.kind, EventKind::NodeDrainStarted)).or(state.events.front());
+    let start = start.map_or(Timestamp::default(), |event| event.time);
+
+    let key = |kind, id| Subject::Resource(ResourceKey { kind, id });
+    let databases = state.storage.databases.iter().filter(|(_, status)| status.since >= start);
+    let volumes =
+        state.storage.volumes.iter().filter(|(_, status)| status.head.is_none_or(|head| head.since >= start));
+    let mut moved: BTreeSet<Subject> = databases.map(|(id, _)| key(Kind::Database, *id)).collect();
+    moved.extend(volumes.map(|(id, _)| key(Kind::Volume, *id)));
+
+    let vms =
+        state.compute.vms.values().filter(|vm| vm.placement.map_or(vm.status.since, |at| at.since) >= start);
+    moved.extend(vms.map(|vm| Subject::Vm(vm.id)));
+    for app in state.apps() {
+        let Some(live) = app.status.live else { continue };
+        let mut data = app.active_templates().flat_map(|template| template.data());
+        let has_new_instances = app.status.web_of(live).all(|(_, instance)| instance.placed_at >= start);
+        if has_new_instances || data.any(|used| moved.contains(&Subject::Resource(used))) {
+            moved.insert(key(Kind::App, app.resource.id));
+        }
+    }
+    moved.iter().map(Subject::id).collect()
+}
+
+/// Why a node's removal was refused, and how to go on.
+pub struct RemovalAdvice {
+    /// Replaces the text of the state's rejection, which knows nothing of a drain and always advises one.
+    pub detail: Option<String>,
+    pub remedy: String,
+}
+
+/// Advises root on the server itself, given the `impact` of the node's removal. `None` if nothing is on the node.
+pub fn advise_leaving(state: &State, node: NodeId, impact: &Impact) -> Option<RemovalAdvice> {
+    advise_removal(state, node, impact, Names::Told)
+}
+
+pub(crate) fn advise_removal(
+    state: &State,
+    node: NodeId,
+    impact: &Impact,
+    names: Names,
+) -> Option<RemovalAdvice> {
+    let known = state.nodes.get(&node)?;
+    let name = &known.profile.name;
+    let drain = |first: &str| format!("{first}: scpctl node drain {name} --wait. Then repeat it.");
+    let remedy = match state.hold(node)? {
+        Hold::OnlyCopy(image) => format!(
+            "Wait until another node has a copy (scpctl image show {image}), or, if nobody needs the image, \
+             delete it: scpctl image delete {image}. Then repeat it."
+        ),
+        _ if !known.is_up() => {
+            format!("{}: scpctl node remove {name} --force", message::start_server_or_force().english())
+        }
+        _ if known.draining => return Some(advise_drained(state, name.as_str(), impact, names)),
+        Hold::Evictions(_) => return Some(advise_waiting(name.as_str(), state.evictions_on(node).count())),
+        Hold::Vms(_) => drain("Move its VMs away first"),
+        Hold::Replicas(_) => drain("Move its volumes away first"),
+        Hold::Members(_) => drain("Move its databases away first"),
+        Hold::Instances(_) => drain("Move its applications away first"),
+    };
+    Some(RemovalAdvice { detail: None, remedy })
+}
+
+fn advise_drained(state: &State, name: &str, impact: &Impact, names: Names) -> RemovalAdvice {
+    let copies = || impact.copies.iter().filter(|copy| !copy.is_surplus());
+    let units = copies().map(|copy| copy.unit).chain(impact.staying.iter().map(|staying| staying.unit));
+    let held: BTreeSet<Subject> = units.map(Unit::subject).collect();
+    if held.is_empty() {
+        return advise_waiting(name, impact.moving.max(impact.copies.len()));
+    }
+
+    let of_workloads = impact.stops().filter(|(service, _)| held.contains(service));
+    let remedies =
+        copies().flat_map(|copy| &copy.remedies).chain(of_workloads.flat_map(|(_, stop)| &stop.remedies));
+    let remedies: Vec<Remedy> =
+        remedies.copied().collect::<BTreeSet<_>>().into_iter().take(COMMANDS_MAX).collect();
+    let commands = command_line(state, &remedies, names).unwrap_or_else(|| "scpctl token create".to_owned());
+    let held: Vec<String> = held.into_iter().map(|service| title(state, service, names)).collect();
+    RemovalAdvice {
+        detail: Some(message::drained_server_keeps(name, named(&held)).english()),
+        remedy: format!("{}: {commands}", message::run_this_then_repeat().english()),
+    }
+}
+
+fn advise_waiting(name: &str, count: usize) -> RemovalAdvice {
+    RemovalAdvice {
+        detail: Some(message::drained_server_hands_over(name, count).english()),
+        remedy: format!("{}: scpctl node show {name}", message::wait_for_hand_over().english()),
     }
 }
 

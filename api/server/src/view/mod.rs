@@ -17,13 +17,14 @@ mod clocks;
 mod contacts;
 mod databases;
 mod disks;
-mod drain;
+pub mod drain;
 pub(crate) mod encryption;
 pub(crate) mod erasure;
 mod event;
 mod federation;
 pub(crate) mod files;
 mod hardware;
+mod impact;
 mod maintenance;
 mod node;
 pub(crate) mod operation;
@@ -56,11 +57,11 @@ pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
     app::{app, app_settings, app_settings_at, last_app, staff_only, task},
     app_service::{app_services, instance_of_services},
-    drain::drain_preview,
     event::event,
     federation::countries_in,
     node::{applicant, join_token, node, phase as node_phase},
     outside::ending_transfers,
+    redundancy::exposed,
     residency::{MailHolders, Period, holdings, legal_basis, project_data, warnings},
     safeguards::without_outside_backup,
     status::{Quorum, Seen, counts, in_grace, status},

@@ -1,15 +1,21 @@
-//! How many usable replicas volumes and databases have. A missing replica is reported immediately, because
-//! until it is back the data tolerates fewer failures than configured.
+//! Which services the loss of a node would stop, and how many usable replicas volumes and databases have. A missing
+//! replica is reported immediately, because until it is back the data tolerates fewer failures than configured.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    NodeId,
+    NodeId, ProjectId, Subject,
     database::{Database, DatabaseStatus, MemberPhase},
+    health::WeakestNode,
+    impact::{Cause, Impact, Stop},
+    message,
     node::Node,
     volume::{Contents, Volume, VolumeStatus},
 };
 use scp_state::State;
 
 use super::{
+    impact::{command_line, title, why_it_stops},
     node_reference,
     status::Seen,
     warnings::{Warnings, named, plural},
@@ -17,6 +23,89 @@ use super::{
 
 /// Grace period for placing a new volume's replicas. No warning is needed meanwhile, because the volume holds no data yet.
 const PLACED_WITHIN_MS: u64 = 60_000;
+/// Maximum number of services that get a note of their own.
+const NOTES_MAX: usize = 5;
+
+/// A service that the loss of a node would stop.
+#[derive(Debug, Clone)]
+pub(crate) struct Exposed {
+    node: NodeId,
+    service: Subject,
+    stop: Stop,
+}
+
+impl Exposed {
+    fn is_consequence(&self) -> bool {
+        matches!(self.stop.cause, Cause::Needs(_))
+    }
+}
+
+/// Collects the stops in the visible projects from the impact of each node's loss, causes before their consequences.
+/// A loss that takes the quorum is left out, because the headline already warns of that.
+pub(crate) fn exposed(
+    state: &State,
+    losses: impl Iterator<Item = (NodeId, Impact)>,
+    is_visible: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<Exposed> {
+    let project_of = |service: Subject| match service {
+        Subject::Vm(id) => Some(state.compute.vms.get(&id)?.spec.project),
+        Subject::Resource(key) => state.resources.get(&key)?.project,
+        _ => None,
+    };
+    let mut all = Vec::new();
+    for (node, impact) in losses.filter(|(_, impact)| !impact.loses_quorum) {
+        let visible = impact.stops().filter(|(service, _)| is_visible(project_of(*service)));
+        all.extend(visible.map(|(service, stop)| Exposed { node, service, stop: stop.clone() }));
+    }
+    all.sort_by_key(Exposed::is_consequence);
+    all
+}
+
+pub(super) fn weakest(state: &State, seen: &Seen) -> Option<WeakestNode> {
+    let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for exposed in &seen.exposed {
+        *counts.entry(exposed.node).or_default() += 1;
+    }
+    let (node, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+
+    let stops = seen.exposed.iter().filter(|exposed| exposed.node == node);
+    let stops = stops.map(|exposed| title(state, exposed.service, seen.service_names())).collect();
+    Some(WeakestNode { name: node_reference(state, node).name, stops })
+}
+
+/// Says why a loss would stop a service, and what prevents that. These are notes, because the owner may have chosen
+/// the cause; a missing replica and a lack of capacity also have warnings.
+pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
+    let mut noted = BTreeSet::new();
+    let causes =
+        seen.exposed.iter().filter(|exposed| !exposed.is_consequence() && noted.insert(exposed.service));
+    let causes: Vec<&Exposed> = causes.collect();
+
+    let note = |Exposed { node, service, stop }: &Exposed| {
+        let service = title(state, *service, seen.service_names());
+        if !seen.nodes_shown() {
+            return message::loss_would_stop_own(service).english();
+        }
+        let (_, why) = why_it_stops(state, &stop.cause, seen.names);
+        let loss = message::loss_would_stop(node_reference(state, *node).name, service, why).english();
+        match command_line(state, &stop.remedies, seen.names) {
+            Some(command) => format!("{loss}. {}: {command}", message::to_prevent_that().english()),
+            None => loss,
+        }
+    };
+    let more = causes.len().saturating_sub(NOTES_MAX);
+    let more = (more > 0).then(|| message::loss_would_stop_more(more).english());
+    causes.into_iter().take(NOTES_MAX).map(note).chain(more).collect()
+}
+
+/// Warns if the city would keep its quorum without a node, but lacks the capacity for that node's workloads.
+pub(super) fn warn_of_capacity(state: &State, seen: &Seen, out: &mut Warnings) {
+    let lacks_capacity = |exposed: &&Exposed| matches!(&exposed.stop.cause, Cause::NoPlace(obstacles) if obstacles.has_shortage());
+    let Some(Exposed { node, service, .. }) = seen.exposed.iter().find(lacks_capacity) else { return };
+    let message =
+        message::loss_lacks_capacity(node_reference(state, *node).name, title(state, *service, seen.names));
+    out.add_coded("no_spare_room", &message, "Shrink VMs, or add a server: scpctl token create");
+}
 
 fn current_replicas<'a>(state: &'a State, status: &'a VolumeStatus) -> impl Iterator<Item = NodeId> + 'a {
     state.openable(status).filter(|node| status.is_current(*node))
@@ -28,38 +117,6 @@ fn current_members(state: &State, status: &DatabaseStatus) -> usize {
     let members = status.members.iter().filter(|(node, member)| member.is_confirmed || is_current(node));
     let members = members.filter(|(_, member)| member.phase != MemberPhase::Failing);
     members.filter(|(node, _)| state.nodes.get(*node).is_some_and(Node::is_up)).count()
-}
-
-/// The lowest replica count among the volumes and databases that hold data and should have several replicas.
-pub(super) fn fewest_replicas(state: &State) -> Option<usize> {
-    let volumes = state.each::<Volume>().filter(|(_, volume)| volume.replicas > 1);
-    let volumes = volumes.filter_map(|(resource, _)| {
-        let status = state.storage.volumes.get(&resource.id)?;
-        let is_intact = |node: &NodeId| status.replicas[node].storage.damaged_blocks == 0;
-        let has_data = status.contents != Contents::Untouched && !status.is_lost() && status.fill.is_none();
-        has_data.then(|| current_replicas(state, status).filter(is_intact).count())
-    });
-    let databases = state.each::<Database>().filter(|(_, database)| database.members > 1);
-    let databases = databases.filter_map(|(resource, _)| {
-        let status = state.storage.databases.get(&resource.id)?;
-        let has_data = status.generation > 0 || status.primary.or(status.former).is_some();
-        (has_data && !status.is_lost()).then(|| current_members(state, status))
-    });
-    volumes.chain(databases).min()
-}
-
-/// Returns the `status` notice about data whose owner has chosen not to replicate it.
-pub(super) fn note(state: &State, seen: &Seen) -> Option<String> {
-    let volumes = state.each::<Volume>().filter(|(_, it)| it.replicas == 1).map(|(resource, _)| resource);
-    let databases = state.each::<Database>().filter(|(_, it)| it.members == 1).map(|(resource, _)| resource);
-    let single: Vec<String> = databases
-        .chain(volumes)
-        .map(|it| format!("{} {}", it.key().kind.word(), seen.names.of(&it.name, it.id)))
-        .collect();
-    let which = if seen.nodes_shown() { format!(": {}", named(&single)) } else { String::new() };
-    (!single.is_empty() && state.nodes.len() > 1).then(|| {
-        format!("some volumes or databases are set to one replica, and do not survive the loss of its server{which}")
-    })
 }
 
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_cluster::{Agreement, Contact, LiveNode, ServerCopy};
 use scp_model::{
-    Kind, NodeId, ProjectId, ResourceKey, Resources, Timestamp, VmId,
+    Kind, NodeId, ProjectId, ResourceKey, Resources, Timestamp,
     explain::Staying,
     node::{GRACE_MS, Liveness, Node},
     resource::Resource,
@@ -59,8 +59,8 @@ pub(crate) struct Seen {
     pub contacts: BTreeMap<NodeId, Contact>,
     /// Draining nodes, each with the units that fit on no other node.
     pub stuck_drains: Vec<(NodeId, Vec<Staying>)>,
-    /// A node whose loss the city could not absorb, and one of its VMs that would fit on no other node.
-    pub without_spare_room: Option<(NodeId, VmId)>,
+    /// The caller's services that the loss of one node would stop.
+    pub exposed: Vec<redundancy::Exposed>,
 }
 
 impl Seen {
@@ -70,7 +70,7 @@ impl Seen {
 
     /// Whether the names in [`Self::services`] may be shown. For a tenant they always may, because that list has
     /// only the tenant's own services.
-    fn service_names(&self) -> Names {
+    pub(super) fn service_names(&self) -> Names {
         if self.nodes_shown() { self.names } else { Names::Told }
     }
 
@@ -127,6 +127,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         applied_index: state.index,
         voters: agreement.voters.len() as u64,
         survives: facts.survives() as u64,
+        stopped_by_one_loss: facts.weakest.as_ref().map_or(0, |weakest| weakest.stops.len() as u64),
         nodes_total: state.nodes.len() as u64,
         nodes_up: state.nodes_up().count() as u64,
         nodes: state.nodes.values().map(|node| brief(state, agreement, node, &seen)).collect(),
@@ -159,7 +160,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
         .chain(super::databases::diverged_notes(state, seen.names).into_iter().filter(|_| seen.nodes_shown()))
-        .chain(redundancy::note(state, seen))
+        .chain(redundancy::notes(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))
         .collect()
@@ -186,9 +187,8 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
         vms_crashed: state.compute.vms.values().filter(|vm| vm.status.phase == VmPhase::Crashed).count(),
         failures: warnings.failures.clone(),
         warnings: warnings.list.len(),
-        lacks_spare_room: seen.without_spare_room.is_some(),
+        weakest: redundancy::weakest(state, seen),
         depends_on_san: state.on_one_san().next().is_some(),
-        fewest_replicas: redundancy::fewest_replicas(state),
         names_shown: seen.nodes_shown(),
     }
 }

@@ -146,7 +146,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     image_warnings(state, seen.names, &mut out);
     vm_warnings(state, seen.names, &mut out);
     drain_warnings(state, seen, &mut out);
-    spare_room_warning(state, seen, &mut out);
+    redundancy::warn_of_capacity(state, seen, &mut out);
     out
 }
 
@@ -371,14 +371,4 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy = format!("Free capacity elsewhere, or end the drain: scpctl node uncordon {name}");
         out.add("drain_stuck", message, remedy).about(name);
     }
-}
-
-/// Warns if the city would keep its quorum without a node, but could not start all of that node's VMs
-/// elsewhere.
-fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
-    let Some((node, vm)) = seen.without_spare_room else { return };
-    let Some(vm) = state.compute.vms.get(&vm) else { return };
-    let (node, vm) = (name_of(state, node), seen.names.of(&vm.spec.name, vm.id));
-    let message = format!("if {node} is lost, the other servers lack the capacity for VM {vm}");
-    out.add("no_spare_room", message, "Shrink VMs, or add a server: scpctl token create");
 }

@@ -73,6 +73,50 @@ pub async fn emptied(host: &dyn Host, client: &Client, name: &str, preview: &v1:
     .await
 }
 
+/// Waits until switching the node off does no more harm than predicted, and the services that have moved answer.
+/// The services in `broken` did not answer before either. Returns the last preview.
+pub async fn dispensable(
+    host: &dyn Host,
+    client: &Client,
+    node: &v1::Node,
+    departure: v1::Departure,
+    broken: &[String],
+) -> Result<v1::DrainPreview> {
+    host.extend_wait(SLOW_WORK_S);
+    until(host, &node.name, "scpctl status", || async {
+        let preview = client.preview_drain(&node.id, departure).await?;
+        let silent = preview.unanswered.iter().find(|service| !broken.contains(&service.id));
+        let silent =
+            silent.map(|service| format!("{} does not answer yet: {}", service.name, service.reason));
+        Ok(preview.waits_for.first().cloned().or(silent).map_or(Ok(preview), Err))
+    })
+    .await
+}
+
+/// The ids of the services that do not answer before a node is drained. If its drain has begun, any may have moved.
+pub async fn broken_services(client: &Client, node: &v1::Node) -> Result<Vec<String>> {
+    if node.draining {
+        return Ok(Vec::new());
+    }
+    let problems = client.status().await?.services.into_iter().flat_map(|services| services.problems);
+    Ok(problems.map(|problem| problem.id).collect())
+}
+
+/// Waits until a drained node has handed over all that other nodes take, so that it can be removed.
+pub async fn handed_over(host: &dyn Host, client: &Client, node: &v1::Node) -> Result<()> {
+    if !node.draining || node.down.is_some() {
+        return Ok(());
+    }
+    host.extend_wait(SLOW_WORK_S);
+    until(host, &node.name, &format!("scpctl node show {}", node.name), || async {
+        Ok(match client.preview_drain(&node.id, v1::Departure::Removal).await?.moving {
+            0 => Ok(()),
+            moving => Err(format!("workloads and replicas still to move: {moving}")),
+        })
+    })
+    .await
+}
+
 fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -26,8 +26,9 @@ use scp_api::{
 use scp_model::{
     Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
     alert::Alert,
-    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
+    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
     image::{Firmware, Image, ImageContent, ImageFormat},
+    impact::{Departure, Impact},
 };
 use scp_state::State;
 use sha2::Digest as _;
@@ -126,12 +127,8 @@ impl Nodes for TestCluster {
 
 #[async_trait]
 impl Placement for TestCluster {
-    fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
-        None
-    }
-
-    fn staying(&self, _: &State, _: NodeId) -> Vec<Staying> {
-        Vec::new()
+    fn impact(&self, _: &State, _: NodeId, _: Departure) -> Impact {
+        Impact::default()
     }
 
     async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {

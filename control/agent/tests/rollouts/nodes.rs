@@ -8,6 +8,7 @@ use scp_model::{
         status::{Job, ReleasePhase, TaskPhase},
     },
     command::{DrainNode, SetDataRules, SetNodeSchedulable, UpdateNode},
+    impact::Departure,
     iscsi::{ISCSI_PORT, IscsiExport},
     network::spec::ExternalNetwork,
     node::NodeProfile,
@@ -79,7 +80,7 @@ fn a_drain_moves_an_instance_without_a_gap_and_leaves_the_last_one() {
     for is_last in [false, false, true] {
         let name = city.serving()[0].to_owned();
         drain(&mut city, &name);
-        let stays = scp_scheduler::staying(&city.town.state, city.town.node(&name));
+        let stays = city.town.impact(&name, Departure::Drain).staying;
         assert_eq!((city.serving() == [name.as_str()], stays.len()), (is_last, usize::from(is_last)));
     }
     assert_eq!(city.fewest, 1);

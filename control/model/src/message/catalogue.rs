@@ -36,6 +36,31 @@ catalogue! {
     firmware_needs_stop(vm) = "is restored only while the VM is stopped: scpctl vm stop {vm} --wait";
     shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
 
+    // What happens if a server goes.
+    pauses_for_primary() = "another member becomes its primary";
+    pauses_for_resync() = "its commits wait until another member has caught up";
+    pauses_for_replica() = "its writes wait some seconds for the missing replica";
+    pauses_for_restart() = "it starts on another server";
+    pauses_for_router() = "the router's address moves to another server";
+    pauses_with(service) = "it pauses with {service}";
+    stops_without_quorum() = "it needs a failover, and the city would have no quorum";
+    stops_without_replica() = "its commits need a second member, and none would be left";
+    stops_without_copy() = "no other server is sure to have all of its data";
+    stops_for_maintenance() = "during maintenance, VMs wait for their server";
+    stops_with(service) = "it stops with {service}";
+    loss_would_stop(node, service, why) = "losing {node} would stop {service}: {why}";
+    loss_would_stop_own(service) = "losing a server would stop {service}";
+    loss_would_stop_more(count) = "further services that the loss of a server would stop: {count}";
+    to_prevent_that() = "To prevent that";
+    loss_lacks_capacity(node, service) = "if {node} is lost, the other servers lack the capacity for {service}";
+    service_depends_on_server(service) = "{service} still depends on this server";
+    voter_not_replaced() = "another server has yet to become a voter";
+    drained_server_keeps(node, items) = "{node} is drained, but no other server takes {items}";
+    drained_server_hands_over(node, count) = "workloads and replicas that {node} has yet to hand over: {count}";
+    run_this_then_repeat() = "Run this first, and then repeat the removal";
+    wait_for_hand_over() = "Wait, and then repeat the removal. See what is left";
+    start_server_or_force() = "Start it, so that it can hand them over. If it will never come back, this lists what is lost, and asks";
+
     // Logins of applications at their databases.
     too_many_database_logins(limit) = "database logins of one application: at most {limit}";
 

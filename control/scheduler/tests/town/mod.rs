@@ -15,6 +15,7 @@ use scp_model::{
     database::{Database, Engine},
     fact::ReportBatch,
     image::{ImageContent, ImageFormat, Visibility},
+    impact::{Departure, Impact},
     node::{Compute, Evidence, NodeProfile},
     resource::Spec,
     sandbox::{Power, RestartPolicy},
@@ -112,6 +113,12 @@ impl Town {
             Quota { vms: much, vcpus: much, memory_mib: much, disk_mib: much, images: much, keypairs: 0 };
         town.must(local, Command::SetQuota(SetQuota { project: PROJECT, quota: quota.into() }));
         town
+    }
+
+    /// The impact of a node's departure, if the first three nodes are the voters.
+    pub fn impact(&self, node: &str, departure: Departure) -> Impact {
+        let voters = self.nodes.values().copied().take(if self.nodes.len() < 3 { 1 } else { 3 }).collect();
+        scp_scheduler::impact(&self.state, &voters, self.node(node), departure, self.now)
     }
 
     /// A city of default nodes at a format level.

@@ -152,6 +152,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-package",
             "scp-raft",
             "scp-router",
+            "scp-scheduler",
             "scp-server",
             "scp-share",
             "scp-state",

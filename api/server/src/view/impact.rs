@@ -1,0 +1,112 @@
+//! Words the impact of a server's departure: the services, their causes, and the commands that prevent a stop.
+
+use scp_model::{
+    Kind, ResourceId, ResourceKey, Subject,
+    impact::{Cause, Effect, Impact, Pause, Remedy},
+    message,
+};
+use scp_state::State;
+
+use super::{Names, node_reference};
+use crate::v1::{self, EffectCause, ServiceEffect};
+
+/// The affected services: first those that stop, and the causes before their consequences.
+pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::AffectedService> {
+    let describe = |(service, effect): (&Subject, &Effect)| {
+        let (cause, why) = match effect {
+            Effect::Pauses(pause) => why_it_pauses(state, *pause, names),
+            Effect::Stops(stop) => why_it_stops(state, &stop.cause, names),
+        };
+        v1::AffectedService {
+            kind: kind(state, *service).to_owned(),
+            service: reference(state, *service, names),
+            effect: if effect.stop().is_some() { ServiceEffect::Stops } else { ServiceEffect::Pauses },
+            cause,
+            why,
+            remedy: effect.stop().and_then(|stop| command_line(state, &stop.remedies, names)),
+        }
+    };
+    let mut all: Vec<v1::AffectedService> = impact.effects.iter().map(describe).collect();
+    all.sort_by_key(|service| (service.effect, service.cause == EffectCause::Dependency));
+    all
+}
+
+fn kind(state: &State, service: Subject) -> &'static str {
+    match service {
+        Subject::Vm(_) => "VM",
+        Subject::Resource(ResourceKey { kind: Kind::App, .. }) => "application",
+        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) if state.is_share_in_use(id) => "share",
+        other => other.kind(),
+    }
+}
+
+fn reference(state: &State, service: Subject, names: Names) -> v1::Reference {
+    let id = service.id();
+    let name = state.name_of(service).map_or_else(|| id.clone(), |name| names.of(name, &id));
+    v1::Reference { id, name }
+}
+
+/// The kind and the name of a service: `database shop`.
+pub(super) fn title(state: &State, service: Subject, names: Names) -> String {
+    format!("{} {}", kind(state, service), reference(state, service, names).name)
+}
+
+fn why_it_pauses(state: &State, pause: Pause, names: Names) -> (EffectCause, String) {
+    let (cause, why) = match pause {
+        Pause::NewPrimary => (EffectCause::NewPrimary, message::pauses_for_primary()),
+        Pause::Resync => (EffectCause::Resync, message::pauses_for_resync()),
+        Pause::ReplicaLost => (EffectCause::ReplicaLost, message::pauses_for_replica()),
+        Pause::Restart => (EffectCause::Restart, message::pauses_for_restart()),
+        Pause::RouterAddress => (EffectCause::RouterAddress, message::pauses_for_router()),
+        Pause::Needs(used) => (EffectCause::Dependency, message::pauses_with(title(state, used, names))),
+    };
+    (cause, why.english())
+}
+
+pub(super) fn why_it_stops(state: &State, cause: &Cause, names: Names) -> (EffectCause, String) {
+    let (cause, why) = match cause {
+        Cause::NoQuorum => (EffectCause::NoQuorum, message::stops_without_quorum()),
+        Cause::NoReplica => (EffectCause::NoReplica, message::stops_without_replica()),
+        Cause::OnlyCopy => (EffectCause::OnlyCopy, message::stops_without_copy()),
+        Cause::Maintenance => (EffectCause::Maintenance, message::stops_for_maintenance()),
+        Cause::Needs(used) => (EffectCause::Dependency, message::stops_with(title(state, *used, names))),
+        Cause::NoPlace(obstacles) => {
+            return (EffectCause::NoPlace, names.words(&obstacles.to_string()).to_owned());
+        }
+    };
+    (cause, why.english())
+}
+
+/// The remedies as one line for a shell; `None` if there are none.
+pub(super) fn command_line(state: &State, remedies: &[Remedy], names: Names) -> Option<String> {
+    let node = |id| node_reference(state, id).name;
+    let command = |remedy: &Remedy| match *remedy {
+        Remedy::Uncordon(id) => format!("scpctl node uncordon {}", node(id)),
+        Remedy::BringBack(id) => format!("scpctl node explain {}", node(id)),
+        Remedy::SetMembers(id, count) => {
+            let (name, project) = argument(state, Kind::Database, id, names);
+            format!("scpctl db resize {name} --members {count}{project}")
+        }
+        Remedy::SetReplicas(id, count) => {
+            let (name, project) = argument(state, Kind::Volume, id, names);
+            format!("scpctl volume replicas {name} {count}{project}")
+        }
+        Remedy::Purge(id) => format!("scpctl trash purge {id}"),
+        Remedy::EndMaintenance => "scpctl maintenance end".to_owned(),
+        Remedy::AddServer => "scpctl token create".to_owned(),
+    };
+    let commands: Vec<String> = remedies.iter().map(command).collect();
+    (!commands.is_empty()).then(|| commands.join(" && "))
+}
+
+/// How a command names a resource so that it works from any project, and the option that this needs.
+fn argument(state: &State, kind: Kind, id: ResourceId, names: Names) -> (String, String) {
+    let projects = &state.tenancy.projects;
+    let named = state.resources.get(&ResourceKey { kind, id }).and_then(|resource| {
+        let project = projects.get(&resource.project?)?;
+        let namesakes = projects.values().filter(|other| other.name == project.name).count();
+        let option = if projects.len() > 1 { format!(" --project {}", project.name) } else { String::new() };
+        (names == Names::Told && namesakes == 1).then(|| (resource.name.to_string(), option))
+    });
+    named.unwrap_or_else(|| (id.to_string(), String::new()))
+}

@@ -108,6 +108,14 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
     play(&Options { count: 3, libvirt: true }, &["databases"]);
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn planned_work_sends_no_mail_and_one_cause_sends_one() {
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["alerts"]);
+    }
+}
+
 #[test]
 fn connections_use_the_proxy_and_queued_mail_reaches_the_relay() {
     play(&Options { count: 1, libvirt: true }, &["outbound"]);

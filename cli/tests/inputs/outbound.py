@@ -1,6 +1,6 @@
-"""For outbound.txt: a web site and a token endpoint at port 8099, and a mail relay at 587 that prints what it receives."""
+"""For outbound.txt: a web site and a token endpoint at port 8099, a webhook with TLS at 8444, and a mail relay at 587 that prints what it receives."""
 
-import base64, functools, http.server, os, socketserver, ssl, sys, threading
+import base64, email, email.policy, functools, http.server, os, socketserver, ssl, sys, threading
 
 tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 tls.load_cert_chain("relay.pem", "relay.key")
@@ -12,6 +12,24 @@ class Site(http.server.SimpleHTTPRequestHandler):
         self.send_response(200 if is_known else 401)
         self.end_headers()
         self.wfile.write(b'{"access_token": "t0ken"}' if is_known else b'{"error": "invalid_client"}')
+
+
+class Hook(http.server.BaseHTTPRequestHandler):
+    def setup(self):
+        self.request = tls.wrap_socket(self.request, server_side=True)
+        super().setup()
+
+    def do_POST(self):
+        print("hook", self.headers["Host"], self.rfile.read(int(self.headers["Content-Length"])).decode(), flush=True)
+        self.send_response(204)
+        self.end_headers()
+
+
+def store(source, recipients):
+    mail = email.message_from_string(source, policy=email.policy.default)
+    for address in recipients:
+        with open(f"mail-to-{address}", "a") as mailbox:
+            print(mail["Subject"], "|", *mail.get_content().split(), file=mailbox)
 
 
 def relay(client, *_):
@@ -33,10 +51,13 @@ def relay(client, *_):
             lines, channel = client.makefile(), "tls"
         elif line == "DATA":
             reply("354 continue")
+            source = ""
             for text in lines:
                 if text == ".\n":
                     break
                 print(text, end="")
+                source += text
+            store(source, accepted)
             print("delivered", *accepted, "end", flush=True)
             accepted = []
             reply("250 ok")
@@ -51,6 +72,6 @@ def relay(client, *_):
 
 
 servers = [((host, 8099), functools.partial(Site, directory="site")) for host in (sys.argv[1], "127.0.0.1")]
-for address, handler in servers + [((sys.argv[1], 587), relay)]:
+for address, handler in servers + [((sys.argv[1], 587), relay), ((sys.argv[1], 8444), Hook)]:
     threading.Thread(target=socketserver.ThreadingTCPServer(address, handler).serve_forever).start()
 print("ready", flush=True)

@@ -29,7 +29,7 @@ CONF
 proxied() { soon grep -- "$1.* cloud " /run/squid-test/access.log; }
 
 start_outside() {
-    certify relay IP:10.77.0.11 && mkdir -p site && echo 'from outside' >site/file
+    certify relay IP:10.77.0.11,DNS:hook.town.test && mkdir -p site && echo 'from outside' >site/file
     python3 "$HERE/outbound.py" 10.77.0.11 >relay.log 2>&1 &
     soon grep -q ready relay.log
 }

@@ -107,3 +107,4 @@ within() {
 . "$HERE/operations.sh"
 . "$HERE/backups.sh"
 . "$HERE/outbound.sh"
+. "$HERE/alerts.sh"

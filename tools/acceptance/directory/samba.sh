@@ -34,5 +34,6 @@ start() {
 
 disable() { tool user disable "$1"; }
 enable() { tool user enable "$1"; }
+set_password() { tool user setpassword "$1" --newpassword="$(cat "$2")" "${@:3}"; }
 
 "${@:2}"

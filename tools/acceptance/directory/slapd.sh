@@ -58,6 +58,9 @@ modify() {
 disable() { modify "$1" 'replace: pwdAccountLockedTime' 'pwdAccountLockedTime: 000001010000Z'; }
 enable() { modify "$1" 'delete: pwdAccountLockedTime'; }
 
+# set_password USER FILE
+set_password() { modify "$1" 'replace: userPassword' "userPassword: $(cat "$2")"; }
+
 # failures USER: prints how many failed binds the directory has counted.
 failures() { slapcat -f slapd.conf -a "(uid=$1)" | grep -c '^pwdFailureTime' || true; }
 

@@ -44,7 +44,7 @@ function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFac
   const link = (label: string, ...route: string[]) => ({ label, href: href(...route) });
   const isOnOwnDisk = (name: string) =>
     status.warnings.some((it) => it.code === "backup_target_own_disk" && it.messages?.[0]?.parameters.target === name);
-  const isUndelivered = status.warnings.some((it) => it.code === "alert_undelivered");
+  const isUndelivered = status.warnings.some((it) => it.code === "alert_undelivered" && !it.project);
   return [
     [
       status.nodes_total >= 3,

@@ -57,6 +57,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^token_/, SECURITY, "tokens/when-a-token-ends"],
   [/^audit_/, SECURITY, "audit/verifying-the-log"],
   [/^(approv|emergency)/, SECURITY, "two-people"],
+  [/^alert_paused/, CITY, "alerts/alerts-of-a-project"],
   [/^alert_/, CITY, "alerts", "settings/alerts"],
   [/^mail_/, CITY, "mail/the-queue", "settings/mail"],
   [/^partner_/, CITY, "federation/when-a-partner-does-not-answer", "cities"],

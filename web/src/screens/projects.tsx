@@ -165,6 +165,7 @@ function Summary({ item }: { item: Project }) {
 }
 
 const Policy = lazy(async () => (await import("./project-policy")).ProjectPolicy);
+const Alerts = lazy(async () => (await import("./settings/alerts")).ProjectAlerts);
 
 const erase = ({ id, name }: Project) =>
   destructive(t("Erase with all data"), () => ({
@@ -206,5 +207,8 @@ export const projectList = screenOf<Project>({
   ],
   facts: (it) => [[t("Department"), it.department.name]],
   Summary,
-  tabs: () => [{ route: "policy", title: t("Data policy"), View: Policy }],
+  tabs: (it) => [
+    { route: "policy", title: t("Data policy"), View: Policy },
+    may.write(it.id) && { route: "alerts", title: t("Alerts"), View: Alerts },
+  ],
 });

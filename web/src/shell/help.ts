@@ -35,6 +35,7 @@ const SECTIONS = new Map(
     approvals: "operating/two-people",
     departments: "operating/users",
     privacy: "operating/residency/the-record-of-processing",
+    "projects/alerts": "operating/alerts/alerts-of-a-project",
     "projects/policy": "operating/residency",
     settings: "operating/node-lost",
     "settings/alerts": "operating/alerts",

@@ -50,6 +50,15 @@ async function setUpAlerts(admin) {
   await assert.rejects(scpctl("alert show on-call"));
 }
 
+async function setUpProjectAlerts(admin) {
+  await openObject(admin, "projects", "library");
+  await admin.tab("Alerts");
+  await admin.submit("Add an alert address", { Name: "desk", "Mail address or webhook URL": "desk@town.example" });
+  assert.equal((await scpctl("alert show desk")).project.name, "library");
+  await admin.submit("Remove", {}, admin.row("desk"));
+  await assert.rejects(scpctl("alert show desk"));
+}
+
 async function setProxy(admin) {
   await open(admin, "Proxy");
   await admin.submit("Set the proxy", { "Server and port": `${N1}:3129`, "User name": "town", Password: "p@ss word" });
@@ -155,6 +164,7 @@ async function planMaintenance(admin) {
 export const tasks = [
   { name: "set-mail-relay", run: withSink(setRelay, "scpctl app settings --mail-relay=") },
   { name: "set-up-alerts", run: withSink(setUpAlerts, "scpctl app settings --mail-relay=") },
+  { name: "set-up-project-alerts", needs: ["add-people"], run: setUpProjectAlerts },
   { name: "set-proxy", run: withSink(setProxy, "scpctl proxy remove") },
   { name: "set-up-acme", run: withSink(setUpAcme, "scpctl app settings --acme-directory=") },
   { name: "set-domain-and-certificate", needs: ["deploy-zip"], run: setDomainAndCertificate },

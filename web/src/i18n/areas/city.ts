@@ -206,6 +206,11 @@ export const texts = {
     "Cada aviso se envía cuando empieza y cuando termina.",
     "Κάθε προειδοποίηση αποστέλλεται όταν αρχίζει και όταν λήγει.",
   ],
+  "Nobody in this project is notified of failures.": [
+    "Ninguém neste projeto é avisado das falhas.",
+    "Nadie en este proyecto recibe aviso de los fallos.",
+    "Κανείς σε αυτό το έργο δεν ειδοποιείται για βλάβες.",
+  ],
   "Nobody is notified of failures.": [
     "Ninguém é avisado das falhas.",
     "No se avisa a nadie de los fallos.",

@@ -1,29 +1,28 @@
-// Where the city sends its warnings.
-import { send } from "../../api/client";
-import { useItems } from "../../api/hooks";
+// Where the warnings of the city, or of a project, are sent.
+import { send, url } from "../../api/client";
 import { city } from "../../api/live";
 import type { Api } from "../../api/types";
-import { on, option } from "../../forms/command";
+import { inProject, on, option } from "../../forms/command";
 import { action, nameField, thenShow } from "../../forms/model";
 import { t } from "../../i18n";
 import { href } from "../../route";
 import { useStore } from "../../store";
 import { Said } from "../../ui/notices";
-import { ListPanel, removal, TestResult } from "../../ui/Panel";
+import { ListPanel, removal, TestResult, useMatching } from "../../ui/Panel";
 import { Codes } from "../../ui/parts";
 import type { SettingsProps } from "./shared";
 
 type Alert = Api["AlertResource"];
 const addressOf = (text: string) => (text.includes(":") ? text.trim() : `mailto:${text.trim()}`);
 
-const add = () =>
+const add = (project?: string) =>
   action(t("Add an alert address"), () => ({
     title: t("Add an alert address"),
     manual: "operating/alerts",
     fields: { name: nameField(), address: { label: t("Mail address or webhook URL"), placeholder: "it@town.example" } },
-    command: (it) => ["alert", "add", addressOf(it.address), option("--name", it.name)],
+    command: (it) => ["alert", "add", addressOf(it.address), option("--name", it.name), inProject(project)],
     run: ({ name, address }) =>
-      send("POST", "/v1/alerts", { name, address: addressOf(address) } satisfies Api["AlertCreate"]),
+      send("POST", "/v1/alerts", { name, project, address: addressOf(address) } satisfies Api["AlertCreate"]),
   }));
 
 const rowActions = (alert: Alert) => [
@@ -40,17 +39,19 @@ const rowActions = (alert: Alert) => [
   ),
 ];
 
-export function AlertSettings({ now }: SettingsProps) {
-  const alerts = useItems<Alert>("/v1/alerts");
-  const undelivered = useStore(city)?.status.warnings.filter((it) => it.code === "alert_undelivered");
+/** The addresses of a project, or of the city. */
+function AlertList({ project, hasRelay }: { project?: string; hasRelay: boolean }) {
+  const alerts = useMatching<Alert>(url("/v1/alerts", { project }), (it) => it.project?.id === project);
+  const warnings = useStore(city)?.status.warnings ?? [];
+  const faults = warnings.filter((it) => it.code.startsWith("alert_") && (it.project ?? undefined) === project);
   return (
     <>
-      {undelivered?.map((it) => (
+      {faults.map((it) => (
         <p key={it.id} class="notice bad">
           <Said text={it.message} />
         </p>
       ))}
-      {!now.mail_relay && alerts.data?.some((it) => it.address.startsWith("mailto:") && !it.relay) && (
+      {!hasRelay && alerts.data?.some((it) => it.address.startsWith("mailto:") && !it.relay) && (
         <p class="notice warn">
           {t("Without a mail relay, every server needs a working sendmail.")}{" "}
           <a href={href("settings", "mail")}>{t("Set the mail relay")}</a>
@@ -59,9 +60,9 @@ export function AlertSettings({ now }: SettingsProps) {
       <ListPanel
         title={t("Alerts")}
         about={t("Each warning is sent when it starts and when it ends.")}
-        actions={[add()]}
+        actions={[add(project)]}
         from={alerts}
-        empty={t("Nobody is notified of failures.")}
+        empty={project ? t("Nobody in this project is notified of failures.") : t("Nobody is notified of failures.")}
         columns={[
           [t("Name"), (it) => it.name],
           [t("Address"), (it) => <Codes of={[it.address.replace(/^mailto:/, "")]} />],
@@ -72,3 +73,8 @@ export function AlertSettings({ now }: SettingsProps) {
     </>
   );
 }
+
+export const AlertSettings = ({ now }: SettingsProps) => <AlertList hasRelay={!!now.mail_relay} />;
+
+/** A member cannot set the relay, so nothing is said about it. */
+export const ProjectAlerts = ({ item }: { item: Api["Project"] }) => <AlertList project={item.id} hasRelay />;

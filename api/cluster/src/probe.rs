@@ -1,9 +1,13 @@
 //! The probes that the API requests from nodes to learn whether services work. These types are sent between releases: a new
-//! variant goes last.
+//! variant goes last, and is sent only from the level of its release on.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
-use scp_model::{Digest, ResourceId, VmId, app::InstanceKey};
+use scp_model::{Digest, Name, ResourceId, VmId, app::InstanceKey, site::Route, verdict::traffic::Traffic};
 use serde::{Deserialize, Serialize};
 
 /// Timeout of a probe. It is short enough that the API can still answer its client afterwards.
@@ -39,6 +43,24 @@ pub enum Target {
     GuestAgent(VmId),
     /// Checks that the node's router sends the application's requests to release number `live`.
     Release { app: ResourceId, live: u64 },
+    /// Like `Application`, but follows redirects to these routes, and recognises a maintenance page.
+    Page { pool: String, http: HttpCheck, routes: Vec<Route>, allows_http: bool },
+    /// Connects to a published address. With a `host`, also checks the certificate that is served for that name.
+    Visit { address: SocketAddr, host: Option<String>, reach: Reach },
+    /// Logs in to a directory as the city does for a staff member's login.
+    Directory(Name),
+    /// Finds out whether a load balancer has a member that passes the health check of the node's router.
+    Member { pool: String, backend: String },
+    /// Returns what the node's router has seen of visitors' requests.
+    Traffic,
+}
+
+/// Whether a server should be able to connect to a published address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Reach {
+    Expected,
+    /// The address is in another network, or may admit only a proxy. A failure counts only after a success.
+    Possible,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,7 +79,7 @@ pub enum Recency {
     Now,
     /// A result that is seconds old suffices. For `status`.
     Seconds,
-    /// A result that is a minute old suffices. For alerts and metrics, which poll continuously and must cost
+    /// A result that is less than a minute old suffices. For alerts and metrics, which poll continuously and must cost
     /// an idle city little.
     Minute,
 }
@@ -83,6 +105,17 @@ pub enum Outcome {
     Share(ShareUsage),
     HaltedGuests(BTreeSet<VmId>),
     Folder(FolderPlace),
+    Maintenance,
+    /// No connection was made. `has_worked` says whether one was made before.
+    Blocked {
+        has_worked: bool,
+    },
+    /// The node cannot reach the address, and is not expected to.
+    OutOfReach,
+    CertificateExpired,
+    CertificateUnfit,
+    /// The reports of the pools that have had requests, by name.
+    Traffic(BTreeMap<String, Traffic>),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use scp_model::{NodeId, ProjectId, backup::BackupSchedule, impact::Departure};
 use scp_state::State;
 
 use super::{
-    probes::{Prober, balancers, plan},
+    probes::{Prober, plan},
     view::{self, Names, Quorum, Seen},
 };
 use crate::{health::VOTERS_MIN, v1};
@@ -68,10 +68,7 @@ pub(crate) async fn status(
     let folders = schedules.flat_map(|(_, schedule)| plan::folder(state, schedule)).collect();
     let prober = |recency| Prober::new(cluster, state, recency).knowing(&contacts, &servers_there);
     let (of_services, of_folders) = (prober(recency), prober(Recency::Minute));
-    let of_balancers =
-        async { if projects.is_none() { balancers::failing(cluster, state).await } else { Vec::new() } };
-    let (services, folders, failing_balancers) =
-        futures::join!(of_services.check(services), of_folders.gather(folders), of_balancers);
+    let (services, folders) = futures::join!(of_services.check(services), of_folders.gather(folders));
     let agreement = cluster.agreement();
     let drained = state.nodes_up().filter(|node| node.draining);
     let stuck_drains =
@@ -84,7 +81,6 @@ pub(crate) async fn status(
         at: cluster.now(),
         projects: projects.clone(),
         services,
-        failing_balancers,
         without_outside_backup: view::without_outside_backup(state, &folders, cluster.now(), is_visible),
         names,
         servers_there,

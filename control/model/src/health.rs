@@ -30,7 +30,7 @@ pub const VOTERS_MIN: usize = 3;
 /// The inputs of the health summary.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Facts {
-    pub services: [ServiceFacts; 4],
+    pub services: Vec<ServiceFacts>,
     pub nodes: Vec<NodeFacts>,
     /// Whether the responding node knows of a leader that a majority follows.
     pub has_leader: bool,
@@ -296,35 +296,71 @@ mod tests {
 
     #[test]
     fn services_come_before_redundancy() {
-        let working = |noun, working| ServiceFacts { noun, working, ..ServiceFacts::default() };
-        let (apps, none) = (working("application", 3), ServiceFacts::default());
-        let (down, unchecked) = (ServiceFacts { down: 1, ..apps }, ServiceFacts { unchecked: 1, ..apps });
-        for (nodes, apps, warnings, expected) in [
-            ("vvv", apps, 0, "Healthy. 3 applications and 1 VM work. Survives any 1 node."),
+        use crate::verdict::{ServiceKind, ServiceState};
+
+        let service =
+            |kind, state| ServiceFacts { kind, state, name: Some("shop".into()), needs_upgrade: false };
+        let app = |state| service(ServiceKind::Application, state);
+        for (nodes, app, warnings, expected) in [
             (
                 "vvv",
-                ServiceFacts { working: 0, starting: 1, ..apps },
+                app(ServiceState::Working),
                 0,
-                "Healthy. 1 VM works. 1 application is starting.",
+                "Healthy. 4 applications and 1 VM work. Survives any 1 node.",
             ),
-            ("v", apps, 0, "3 applications and 1 VM work. Running, NOT highly available"),
+            (
+                "vvv",
+                app(ServiceState::Starting),
+                0,
+                "Healthy. 3 applications and 1 VM work. 1 application is starting.",
+            ),
+            (
+                "vvv",
+                app(ServiceState::Paused),
+                0,
+                "Healthy. 3 applications and 1 VM work. 1 application is paused (shop).",
+            ),
+            (
+                "v",
+                app(ServiceState::Working),
+                0,
+                "4 applications and 1 VM work. Running, NOT highly available",
+            ),
             (
                 "vVv",
-                down,
+                app(ServiceState::Down),
                 2,
-                "Degraded: 1 of 4 applications is down, n2 is down (for 12 s). 3 applications and",
+                "Degraded: 1 of 4 applications is down (shop), n2 is down (for 12 s). 3 applications and",
             ),
-            ("vvv", unchecked, 1, "Degraded: 1 of 4 applications could not be checked."),
+            ("vvv", app(ServiceState::Degraded), 1, "Degraded: 1 of 4 applications is partly down (shop)."),
             (
                 "vvv",
-                ServiceFacts { needing_upgrade: 1, ..unchecked },
+                app(ServiceState::Maintenance),
+                1,
+                "Degraded: 1 of 4 applications is in maintenance (shop).",
+            ),
+            (
+                "vvv",
+                app(ServiceState::Unchecked),
+                1,
+                "Degraded: 1 of 4 applications could not be checked (shop).",
+            ),
+            (
+                "vvv",
+                ServiceFacts { needs_upgrade: true, ..app(ServiceState::Unchecked) },
                 1,
                 "Upgrading, with 1 warning. 1 of 4 applications could",
             ),
-            ("vVV", down, 3, "Unavailable: 1 of 4 applications is down, 1 of 3 voters up,"),
+            (
+                "vVV",
+                ServiceFacts { name: None, ..app(ServiceState::Down) },
+                3,
+                "Unavailable: 1 of 4 applications is down, 1 of 3 voters up,",
+            ),
         ] {
-            let found =
-                sentence(&Facts { services: [apps, none, none, working("VM", 1)], warnings, ..city(nodes) });
+            let mut services = vec![service(ServiceKind::Application, ServiceState::Working); 3];
+            services.extend([service(ServiceKind::Vm, ServiceState::Working), app]);
+            let found = sentence(&Facts { services, warnings, ..city(nodes) });
             assert!(found.starts_with(expected), "{found}");
         }
     }

@@ -77,6 +77,7 @@ pub mod treaty;
 pub mod unit;
 pub mod units;
 pub mod vault;
+pub mod verdict;
 pub mod vm;
 pub mod vm_control;
 pub mod vm_snapshot;

@@ -28,8 +28,12 @@ pub struct CertificateInfo {
 ///
 /// The chain may be in any order, both texts may be the same combined file, and the key may be PKCS #8, PKCS #1 or SEC 1.
 pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
-    let certified = load(chain, key)?;
-    let leaf = parse(&certified.cert[0])?;
+    describe(&load(chain, key)?.cert)
+}
+
+/// Describes a chain that starts with its leaf.
+pub(crate) fn describe(chain: &[CertificateDer<'static>]) -> io::Result<CertificateInfo> {
+    let leaf = parse(chain.first().ok_or_else(|| invalid("there is no certificate"))?)?;
     let names = leaf.subject_alternative_name().ok().flatten();
     let hosts: Vec<String> = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
     if hosts.is_empty() {
@@ -43,7 +47,7 @@ pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
         not_before: timestamp(leaf.validity().not_before),
         not_after: timestamp(leaf.validity().not_after),
         issuer: leaf.issuer().to_string(),
-        chain: certified.cert.iter().map(to_pem).collect(),
+        chain: chain.iter().map(to_pem).collect(),
     })
 }
 

@@ -10,6 +10,7 @@
 //! | `status` | [`Status`] | |
 //! | `configure`, and a message with the configuration | [`Status`] | |
 //! | `stats` | [`crate::Stats`] | |
+//! | `traffic` | the [record](scp_model::verdict::traffic) of each pool's recent requests | |
 //! | `watch` | the configuration, now and at each change | |
 //! | `takeover` | see `serve::handover` | |
 //!

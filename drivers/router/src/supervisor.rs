@@ -1,6 +1,7 @@
 //! Runs in `scpd`: starts, configures, probes and replaces the router's process.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     process::Command,
@@ -14,7 +15,8 @@ use scp_host::{
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
-use scp_model::{NodeId, routing::Routing};
+use scp_model::{NodeId, routing::Routing, verdict::traffic::Traffic};
+use serde::de::DeserializeOwned;
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
@@ -111,11 +113,20 @@ impl Router {
 
     /// Returns the router's statistics, which are empty while no process runs.
     pub async fn stats(&self) -> io::Result<Stats> {
+        self.query("stats").await
+    }
+
+    /// Returns the record of each pool's recent requests. It fails with a router of release 0.4, which keeps none.
+    pub async fn traffic(&self) -> io::Result<BTreeMap<String, Traffic>> {
+        self.query("traffic").await
+    }
+
+    async fn query<T: DeserializeOwned + Default>(&self, line: &str) -> io::Result<T> {
         if self.process().pid().is_none() {
-            return Ok(Stats::default());
+            return Ok(T::default());
         }
-        let stats = async { control::receive(&mut control::request(&self.config.run, "stats").await?).await };
-        timeout(PROBE_INTERVAL * 2, stats).await.map_err(|_| self.silent())?
+        let reply = async { control::receive(&mut control::request(&self.config.run, line).await?).await };
+        timeout(PROBE_INTERVAL * 2, reply).await.map_err(|_| self.silent())?
     }
 
     fn pid_file(&self) -> PathBuf {

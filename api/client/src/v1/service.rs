@@ -1,5 +1,6 @@
-//! Probe results: whether applications, databases, shares and VMs answer requests.
+//! The verdicts of services: whether the clients of applications, databases, shares, VMs and load balancers are served.
 
+use scp_model::verdict;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,6 +11,8 @@ pub struct Services {
     pub databases: ServiceCounts,
     pub shares: ServiceCounts,
     pub vms: ServiceCounts,
+    #[serde(default)]
+    pub load_balancers: ServiceCounts,
     /// Up to 100 services that are not known to work; those that are down come first.
     pub problems: Vec<ServiceProblem>,
 }
@@ -21,6 +24,12 @@ pub struct ServiceCounts {
     pub down: u64,
     pub unchecked: u64,
     pub starting: u64,
+    #[serde(default)]
+    pub degraded: u64,
+    #[serde(default)]
+    pub maintenance: u64,
+    #[serde(default)]
+    pub paused: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -30,6 +39,19 @@ pub enum ServiceKind {
     Database,
     Share,
     Vm,
+    LoadBalancer,
+}
+
+impl From<verdict::ServiceKind> for ServiceKind {
+    fn from(kind: verdict::ServiceKind) -> Self {
+        match kind {
+            verdict::ServiceKind::Application => Self::Application,
+            verdict::ServiceKind::Database => Self::Database,
+            verdict::ServiceKind::Share => Self::Share,
+            verdict::ServiceKind::Vm => Self::Vm,
+            verdict::ServiceKind::LoadBalancer => Self::LoadBalancer,
+        }
+    }
 }
 
 /// The health of a service, ordered from worst to best.
@@ -38,14 +60,50 @@ pub enum ServiceKind {
 pub enum ServiceState {
     /// The service has failed a request, or has no server.
     Down,
+    /// Some visitors are not served: too many requests fail, or one of several addresses does.
+    Degraded,
+    /// The application's own page announces maintenance.
+    Maintenance,
     /// The service or its server has not answered in time.
     Unchecked,
+    /// An update, a restore or a drain interrupts the service, and has not taken too long.
+    Paused,
     /// The service is being created or started.
     Starting,
     /// The service has just answered a request.
     Working,
     /// The service is not meant to be running.
     Stopped,
+}
+
+impl From<verdict::ServiceState> for ServiceState {
+    fn from(state: verdict::ServiceState) -> Self {
+        match state {
+            verdict::ServiceState::Down => Self::Down,
+            verdict::ServiceState::Degraded => Self::Degraded,
+            verdict::ServiceState::Maintenance => Self::Maintenance,
+            verdict::ServiceState::Unchecked => Self::Unchecked,
+            verdict::ServiceState::Paused => Self::Paused,
+            verdict::ServiceState::Starting => Self::Starting,
+            verdict::ServiceState::Working => Self::Working,
+        }
+    }
+}
+
+impl ServiceState {
+    /// The state as it follows a service's name, without `is`.
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Degraded => "partly down",
+            Self::Maintenance => "in maintenance",
+            Self::Unchecked => "unchecked",
+            Self::Paused => "paused",
+            Self::Starting => "starting",
+            Self::Working => "working",
+            Self::Stopped => "stopped",
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -55,9 +113,19 @@ pub struct ServiceProblem {
     pub name: String,
     pub state: ServiceState,
     pub reason: String,
+    /// A code for `reason`, such as `certificate_expired`.
+    #[serde(default)]
+    pub cause: String,
+    /// What has failed. It is equal for services that fail for one cause: a service's id, `node:NAME`, `port:NUMBER` or
+    /// `directory:NAME`.
+    #[serde(default)]
+    pub origin: String,
+    /// The next step.
+    #[serde(default)]
+    pub remedy: String,
 }
 
-/// The result of a real request to one service.
+/// The verdict of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProbeResult {
     pub state: ServiceState,
@@ -65,4 +133,20 @@ pub struct ProbeResult {
     pub reason: String,
     /// The service is unchecked only because its server runs a release without probes.
     pub needs_upgrade: bool,
+    /// A code for `reason`, such as `certificate_expired`; empty if the service works.
+    #[serde(default)]
+    pub cause: String,
+    /// The next step; empty if the service works.
+    #[serde(default)]
+    pub remedy: String,
+    /// The service itself answers, so any fault is on the way to it or in some of its pages.
+    #[serde(default)]
+    pub answers: bool,
+}
+
+impl ProbeResult {
+    /// Whether somebody who waits for the service to answer has to go on waiting.
+    pub fn is_awaited(&self) -> bool {
+        !(self.answers || self.needs_upgrade || self.state >= ServiceState::Working)
+    }
 }

@@ -2,12 +2,14 @@
 //! on full disks, so a service works only if a node has just seen it answer.
 //!
 //! ```text
-//!  state ─▶ plan (which node probes what) ─▶ one request to each node ─▶ evidence ─▶ the worst result of each service
+//!  state ─▶ plan (which node probes what) ─▶ one request to each node ─▶ outcomes ─▶ evidence ─▶ the verdict of each service
 //! ```
+//! The [verdict](scp_model::verdict) itself is a pure function.
 
-pub(crate) mod balancers;
-mod evidence;
+mod outcomes;
+mod pauses;
 pub(crate) mod plan;
+mod ways;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,20 +22,23 @@ use scp_cluster::{
     probe::{Outcome, Recency, ShareUsage, Target},
     requests::RunProbes,
 };
-use scp_model::{Level, Name, NodeId, ProjectId};
+use scp_model::{
+    Level, Name, NodeId, ProjectId, Timestamp,
+    verdict::{Cause, Finding, Pause, ServiceKind, Verdict},
+};
 use scp_state::State;
 use tokio::time::timeout;
 
-pub(crate) use self::evidence::Evidence;
-use super::view::node_reference;
-use crate::v1::{ProbeResult, ServiceKind, ServiceState};
+pub(crate) use self::outcomes::Outcomes;
+use super::view::{self, Names, node_reference};
+use crate::v1;
 
 /// Time allowed for a request and its reply to cross the network.
 const TRANSIT_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) type Probe = (NodeId, Target);
 
-/// An application, database, share or VM that should be running.
+/// An application, database, share, VM or load balancer that should be running.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
     pub kind: ServiceKind,
@@ -41,38 +46,42 @@ pub(crate) struct Service {
     pub name: Name,
     pub project: Option<ProjectId>,
     /// The probes that have to pass, or why the service cannot work according to the state.
-    pub probes: Result<Vec<Probe>, String>,
-    /// The service is being created or started, so a failure is expected.
-    pub is_new: bool,
+    pub probes: Result<Vec<Probe>, Finding>,
+    /// The probes of a load balancer's members, one of which has to pass.
+    members: Vec<Probe>,
+    /// What the state knows about a failure of the probes.
+    account: Option<Cause>,
+    pause: Option<Pause>,
     /// The databases and shares of an application.
-    pub dependencies: Vec<Service>,
+    dependencies: Vec<Service>,
+    /// Groups of ways to the service: see [`scp_model::verdict::Evidence::ways`].
+    ways: Vec<Vec<Probe>>,
+    /// Only staff may use the service, and no directory could let them in.
+    lacks_directory: bool,
+    /// The routers' pool that has the service's HTTP requests.
+    pool: Option<String>,
+    serves_since: Timestamp,
 }
 
 impl Service {
-    fn all_probes(&self) -> impl Iterator<Item = &Probe> {
-        std::iter::once(self).chain(&self.dependencies).flat_map(|service| service.probes.iter().flatten())
+    fn own_probes(&self) -> impl Iterator<Item = &Probe> {
+        let services = std::iter::once(self).chain(&self.dependencies);
+        services.flat_map(|service| service.probes.iter().flatten()).chain(&self.members)
     }
 }
 
-/// A service with the result of its probes.
+/// A service with its verdict.
 #[derive(Debug, Clone)]
 pub(crate) struct Checked {
     pub service: Service,
-    pub result: ProbeResult,
+    pub verdict: Verdict,
+    /// The verdict in words, for somebody who may see the service.
+    pub result: v1::ProbeResult,
     pub usage: Option<ShareUsage>,
 }
 
-pub(crate) fn result(state: ServiceState, reason: impl Into<String>) -> ProbeResult {
-    ProbeResult { state, reason: reason.into(), needs_upgrade: false }
-}
-
-pub(crate) fn noun(kind: ServiceKind) -> &'static str {
-    match kind {
-        ServiceKind::Application => "application",
-        ServiceKind::Database => "database",
-        ServiceKind::Share => "share",
-        ServiceKind::Vm => "VM",
-    }
+pub(crate) fn noun(kind: v1::ServiceKind) -> &'static str {
+    ServiceKind::ALL.into_iter().find(|own| kind == (*own).into()).map_or("service", ServiceKind::noun)
 }
 
 /// Sends probes to the nodes.
@@ -106,26 +115,49 @@ impl<'a> Prober<'a> {
     }
 
     pub(crate) async fn check(&self, services: Vec<Service>) -> Vec<Checked> {
-        let probes = services.iter().flat_map(Service::all_probes).cloned().collect();
-        let evidence = self.gather(probes).await;
+        // Judge as of the plan's time. A pause that ends during the probes may be followed by another.
+        let now = self.cluster.now();
+        let own: BTreeSet<Probe> = services.iter().flat_map(Service::own_probes).cloned().collect();
+        let ways = services.iter().flat_map(|service| service.ways.iter().flatten());
+        let mut further: Vec<Probe> = ways.filter(|probe| !own.contains(*probe)).cloned().collect();
+        if services.iter().any(|service| service.pool.is_some()) {
+            further.extend(self.state.nodes_up().map(|node| (node.id, Target::Traffic)));
+        }
+
+        let outcomes = match self.recency {
+            // The further probes involve every server, and a wait must not hang on one that has just died.
+            Recency::Now => {
+                let (own, further) = futures::join!(
+                    self.gather(Vec::from_iter(own)),
+                    self.gather_as(further, Recency::Seconds)
+                );
+                own.join(further)
+            }
+            Recency::Seconds | Recency::Minute => self.gather(own.into_iter().chain(further).collect()).await,
+        };
+
         // Detect whether this node is cut off. It would still reach its own services, although their clients
         // may not.
         let mut others = self.state.nodes_up().filter(|node| node.id != self.cluster.node()).peekable();
         let is_isolated = others.peek().is_some() && others.all(|node| self.silent.contains(&node.id));
         let check = |service: Service| {
-            let mut found = evidence.result_of(self.state, &service);
-            if is_isolated && found.state == ServiceState::Working {
-                found = result(
-                    ServiceState::Unchecked,
-                    "its server reaches no other server, and may be cut off from clients",
-                );
+            let mut evidence = outcomes.evidence(self.state, &service, now);
+            if is_isolated {
+                let why = "its server reaches no other server, and may be cut off from clients";
+                evidence.checks.push(Finding::Unknown(Cause::Check(why.into())));
             }
-            Checked { usage: evidence.usage_of(&service), result: found, service }
+            let verdict = evidence.verdict();
+            let result = view::verdict::result(&service, &verdict, Names::Told);
+            Checked { usage: outcomes.usage_of(&service), verdict, result, service }
         };
         services.into_iter().map(check).collect()
     }
 
-    pub(crate) async fn gather(&self, probes: Vec<Probe>) -> Evidence {
+    pub(crate) async fn gather(&self, probes: Vec<Probe>) -> Outcomes {
+        self.gather_as(probes, self.recency).await
+    }
+
+    async fn gather_as(&self, probes: Vec<Probe>, recency: Recency) -> Outcomes {
         let mut targets: BTreeMap<NodeId, BTreeSet<Target>> = BTreeMap::new();
         let mut guests: BTreeMap<NodeId, BTreeSet<_>> = BTreeMap::new();
         for (node, target) in probes {
@@ -138,32 +170,39 @@ impl<'a> Prober<'a> {
         for (node, vms) in guests {
             targets.entry(node).or_default().insert(Target::Guests(vms));
         }
-        let requests = targets.into_iter().map(|(node, targets)| self.query(node, Vec::from_iter(targets)));
-        Evidence::new(join_all(requests.collect::<Vec<_>>()).await.into_iter().flatten())
+
+        let requests: Vec<(NodeId, RunProbes)> = targets
+            .into_iter()
+            .map(|(node, targets)| (node, RunProbes { targets: Vec::from_iter(targets), recency }))
+            .collect();
+        let replies: Vec<_> =
+            requests.iter().map(|(node, request)| self.query(*node, request.clone())).collect();
+        let replies = join_all(replies).await;
+
+        let mut outcomes = Outcomes::default();
+        for ((node, request), reply) in requests.into_iter().zip(replies) {
+            outcomes.add(node, request.targets, reply);
+        }
+        outcomes
     }
 
-    async fn query(&self, node: NodeId, targets: Vec<Target>) -> Vec<(Probe, Outcome)> {
-        let outcomes = self.outcomes(node, &targets).await.unwrap_or_else(|all| vec![all; targets.len()]);
-        targets.into_iter().map(|target| (node, target)).zip(outcomes).collect()
-    }
-
-    /// Runs probes on a node. An `Err` is the outcome that applies to all targets.
-    async fn outcomes(&self, node: NodeId, targets: &[Target]) -> Result<Vec<Outcome>, Outcome> {
+    /// Runs probes on a node. An `Err` is the finding that applies to all targets.
+    async fn query(&self, node: NodeId, request: RunProbes) -> Result<Vec<Outcome>, Finding> {
         let name = node_reference(self.state, node).name;
-        let no_answer = Outcome::Unknown(format!("{name} does not answer"));
+        let no_answer = Finding::Unknown(Cause::Check(format!("{name} does not answer")));
         if self.lost.contains(&node) {
-            return Err(Outcome::Failed(format!("{name} is down")));
+            return Err(Finding::Failed(Cause::ServerDown(name)));
         }
         if self.silent.contains(&node) {
             return Err(no_answer);
         }
-        let limit = self.recency.reply_within() + TRANSIT_TIME;
-        let request = RunProbes { targets: targets.to_vec(), recency: self.recency };
+
+        let limit = request.recency.reply_within() + TRANSIT_TIME;
         match timeout(limit, self.cluster.call(node, request, limit)).await {
             Ok(Ok(outcomes)) => Ok(outcomes),
             // A node of release 0.3 cannot decode the probe request, which appears as an internal error.
             Ok(Err(ClusterError::Internal { .. })) if self.state.level < Level::FOURTH => {
-                Err(Outcome::Unsupported)
+                Err(Finding::Unknown(Cause::OldRelease(name)))
             }
             Ok(Err(_)) | Err(_) => Err(no_answer),
         }

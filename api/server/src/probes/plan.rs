@@ -4,31 +4,37 @@ use std::collections::BTreeSet;
 
 use scp_cluster::probe::{HttpCheck, Target};
 use scp_model::{
-    Kind, Level, ResourceId, ResourceKey, Timestamp, Unit,
+    Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Timestamp, Unit,
     app::{HealthKind, InstanceKey, Program},
     backup::BackupSchedule,
-    database::{Database, MemberPhase},
+    database::{Database, DatabaseStatus, MemberPhase},
+    health::count,
+    holding::Holding,
     iscsi::IscsiExport,
     node::Node,
     resource::Resource,
-    routing::pool_name,
+    routing::{member_id, pool_name},
     sandbox::Power,
+    site::{Front, LoadBalancer, Route, Site},
+    verdict::{Cause, Finding, ServiceKind},
     vm::{Vm, VmPhase},
 };
 use scp_state::{State, apps::AppRecord, feasibility};
 
-use super::{Probe, Service};
-use crate::v1::ServiceKind;
+use super::{
+    Probe, Service, pauses,
+    ways::{self, Entrance},
+};
+use crate::view;
 
-/// A database or VM that has not come up within this time counts as down.
-const STARTED_WITHIN_MS: u64 = 10 * 60_000;
-/// A new share that is not served within this time counts as down.
-const SERVED_WITHIN_MS: u64 = 60_000;
 /// Some guests never write to their boot disk. They count as booted after this time.
 const BOOTED_WITHIN_MS: u64 = 60_000;
+/// Time after its placement within which an instance serves. Its `since` is later only because its load has changed.
+const SERVES_WITHIN_MS: u64 = 180_000;
 
 pub(crate) fn all(state: &State, now: Timestamp) -> Vec<Service> {
-    let resources = [Kind::App, Kind::Database].into_iter().flat_map(|kind| state.resources_of(kind));
+    let kinds = [Kind::App, Kind::Database, Kind::LoadBalancer];
+    let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
     let shares = state.resources_of(Kind::Volume).filter(|volume| state.is_share_in_use(volume.id));
     let vms = state.compute.vms.values().filter_map(|it| vm(state, it, now));
     resources.chain(shares).filter_map(|it| resource(state, it.key(), now)).chain(vms).collect()
@@ -41,19 +47,43 @@ pub(crate) fn resource(state: &State, key: ResourceKey, now: Timestamp) -> Optio
         Kind::App => application(state, state.app(key.id)?, now),
         Kind::Database => database(state, resource, now),
         Kind::Volume => served_volume(state, resource, now),
+        Kind::LoadBalancer => balancer(state, resource, now),
         _ => None,
     }
 }
 
-fn service(kind: ServiceKind, resource: &Resource, probes: Result<Vec<Probe>, String>) -> Service {
-    Service {
-        kind,
-        id: resource.id.to_string(),
-        name: resource.name.clone(),
-        project: resource.project,
-        probes,
-        is_new: false,
-        dependencies: Vec::new(),
+fn failed(words: impl Into<String>) -> Finding {
+    Finding::Failed(Cause::Check(words.into()))
+}
+
+impl Service {
+    fn new(kind: ServiceKind, id: String, name: &Name, project: Option<ProjectId>) -> Self {
+        Self {
+            kind,
+            id,
+            name: name.clone(),
+            project,
+            probes: Ok(Vec::new()),
+            members: Vec::new(),
+            account: None,
+            pause: None,
+            dependencies: Vec::new(),
+            ways: Vec::new(),
+            lacks_directory: false,
+            pool: None,
+            serves_since: Timestamp::default(),
+        }
+    }
+
+    fn of(kind: ServiceKind, resource: &Resource) -> Self {
+        Self::new(kind, resource.id.to_string(), &resource.name, resource.project)
+    }
+
+    /// Adds the ways and the requests of a site's visitors.
+    fn publish(&mut self, state: &State, resource: &Resource, site: &Site, entrances: &[Entrance]) {
+        self.ways.extend(ways::to_site(state, site, entrances));
+        self.lacks_directory = ways::lacks_directory(state, site);
+        self.pool = Some(pool_name(resource.key()));
     }
 }
 
@@ -61,63 +91,142 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     if app.spec.power == Power::Stopped {
         return None;
     }
-    let with = |probes| service(ServiceKind::Application, app.resource, probes);
+    let mut service = Service::of(ServiceKind::Application, app.resource);
     let Some(live) = app.status.live else {
         // Do not report an application whose first release has failed as down: it has never had clients.
-        return app
-            .status
-            .next
-            .map(|_| Service { is_new: true, ..with(Err("its first release is being deployed".into())) });
+        service.probes = Err(Finding::Pending(Cause::Check("its first release is being deployed".into())));
+        return app.status.next.map(|_| service);
     };
+
     let template = &app.status.releases.get(&live)?.template;
     let databases =
         template.databases.values().map(|it| ResourceKey { kind: Kind::Database, id: it.database });
     let shares = template.shares().map(|id| ResourceKey { kind: Kind::Volume, id });
     let keys: BTreeSet<ResourceKey> = databases.chain(shares).collect();
-    let mut dependencies: Vec<Service> =
-        keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
+    service.dependencies = keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
     // Skip the probes of the databases' floating IPs, because an instance reaches its databases through its own node's proxy.
-    for probes in dependencies.iter_mut().flat_map(|it| &mut it.probes) {
-        probes.retain(|probe| !matches!(probe.1, Target::Entrance { .. }));
+    for dependency in &mut service.dependencies {
+        dependency.ways.clear();
+        if let Ok(probes) = &mut dependency.probes {
+            probes.retain(|probe| !matches!(probe.1, Target::Entrance { .. }));
+        }
     }
-    Some(Service { dependencies, ..with(application_probes(state, app, live, &template.program)) })
+
+    let is_up = |node| state.nodes.get(&node).is_some_and(Node::is_up);
+    let healthy = app.status.web_of(live).find(|(_, instance)| instance.is_healthy() && is_up(instance.node));
+    let Some((epoch, instance)) = healthy else {
+        service.probes = Err(Finding::Failed(Cause::NoInstance(view::why_unavailable(state, app))));
+        service.pause = pauses::of_application(state, app, now);
+        return Some(service);
+    };
+    if template.program.health.kind == HealthKind::Process {
+        service.probes =
+            Ok(vec![(instance.node, Target::Worker(InstanceKey { app: app.resource.id, epoch }))]);
+        return Some(service);
+    }
+
+    service.serves_since = instance.since.min(instance.placed_at.plus_ms(SERVES_WITHIN_MS));
+    let may_serve = |node: &Node| feasibility::ban_of_app(state, app.resource.id, node).is_none();
+    let entrances = ways::entrances(state, instance.node, may_serve);
+    add_web_probes(&mut service, state, app, &template.program, &entrances);
+    Some(service)
 }
 
-fn application_probes(
+/// Adds the requests through the routers that visitors use. The first of them gets the health check.
+fn add_web_probes(
+    service: &mut Service,
     state: &State,
     app: AppRecord<'_>,
-    live: u64,
     program: &Program,
-) -> Result<Vec<Probe>, String> {
-    let (id, settings) = (app.resource.id, state.app_settings());
-    let healthy = app
-        .status
-        .web_of(live)
-        .find(|(_, it)| it.is_healthy() && state.nodes.get(&it.node).is_some_and(Node::is_up));
-    let (epoch, instance) = healthy.ok_or("it has no healthy instance")?;
-    if program.health.kind == HealthKind::Process {
-        return Ok(vec![(instance.node, Target::Worker(InstanceKey { app: id, epoch }))]);
+    entrances: &[Entrance],
+) {
+    let settings = state.app_settings();
+    let floating = settings.address.map(|(_, address)| address);
+    if let Some(floating) = floating.filter(|_| state.apps.router_node.is_none()) {
+        service.probes = Err(failed(format!("no server has the router's address {floating}")));
+        return;
     }
+    let Some((first, others)) = entrances.split_first() else { return };
+
+    let site = &app.spec.site;
+    let pool = pool_name(app.resource.key());
+    let routes = state.routes_of(site);
+    let request = |http: Option<HttpCheck>| match http {
+        Some(http) if state.level >= Level::FIFTH => {
+            Target::Page { pool: pool.clone(), http, routes: routes.clone(), allows_http: site.allows_http }
+        }
+        http => Target::Application { pool: pool.clone(), http },
+    };
     let http = program.health_path().map(|path| HttpCheck {
-        host: state.health_check_host(&app.spec.site),
+        host: state.health_check_host(site),
         path,
         has_inner_tls: program.has_inner_tls,
         failure_status_min: if program.health.kind == HealthKind::Automatic { 500 } else { 400 },
     });
-    // Probe the router that clients would use: the one at the floating IP. If there is no floating IP, or a
-    // policy bans the application from the node that holds it, use the instance's own node.
-    let (mut node, mut address) = (instance.node, None);
-    if let Some((_, floating)) = settings.address {
-        let holder = state.apps.router_node.and_then(|node| state.nodes.get(&node));
-        let holder = holder.ok_or_else(|| format!("no server has the router's address {floating}"))?;
-        if feasibility::ban_of_app(state, id, holder).is_none() {
-            (node, address) = (holder.id, Some(floating));
-        }
+    let check = (first.router, request(http.clone()));
+    let address =
+        floating.filter(|floating| first.address == *floating && !ways::may_be_handed_over(state, *first));
+    service.probes =
+        Ok(vec![(first.router, Target::Router { port: settings.https_port, address }), check.clone()]);
+    if state.level < Level::FIFTH {
+        return;
     }
-    Ok(vec![
-        (node, Target::Router { port: settings.https_port, address }),
-        (node, Target::Application { pool: pool_name(app.resource.key()), http }),
-    ])
+
+    // An application may refuse a host name that it does not know, which is no failure.
+    let page_of = |route: &Route| {
+        let mut http = HttpCheck { host: route.host.clone(), failure_status_min: 500, ..http.clone()? };
+        if !http.path.starts_with(&route.path) {
+            http.path = format!("{}/", route.path);
+        }
+        Some((first.router, request(Some(http))))
+    };
+    let pages = routes.iter().take(ways::ROUTES_MAX).skip(1).filter_map(page_of);
+    let connections = others.iter().map(|entrance| (entrance.router, request(None)));
+    service.publish(state, app.resource, site, entrances);
+    service.ways.push([check].into_iter().chain(pages).chain(connections).collect());
+}
+
+/// Plans a load balancer's probes. Returns `None` if it has no listener, or no member that should be running.
+fn balancer(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {
+    let spec = state.spec_of::<LoadBalancer>(resource.id)?;
+    let mut members = state.balanced_vms(resource, spec);
+    let may_serve = |node: &Node| {
+        members.iter().all(|vm| feasibility::ban(state, Holding::Unit(Unit::Vm(vm.id)), node).is_none())
+    };
+    let home = members.iter().filter(|vm| vm.status.phase == VmPhase::Running).find_map(|vm| vm.node());
+    let entrances = home.map(|home| ways::entrances(state, home, may_serve)).unwrap_or_default();
+    members.retain(|vm| vm.spec.power == Power::Running && !vm.control.is_paused);
+    if members.is_empty() || spec.front == Front::Closed {
+        return None;
+    }
+
+    let mut service = Service::of(ServiceKind::LoadBalancer, resource);
+    service.pause = pauses::of_balancer(state, &members, now);
+    let pool = pool_name(resource.key());
+    let running =
+        members.iter().filter(|vm| vm.status.phase == VmPhase::Running).filter_map(|vm| vm.placement);
+    for placement in running {
+        let target = match state.level >= Level::FIFTH {
+            true => Target::Member { pool: pool.clone(), backend: member_id(resource.id, placement.epoch) },
+            false => Target::Application { pool: pool.clone(), http: None },
+        };
+        service.members.push((placement.node, target));
+    }
+    if service.members.is_empty() {
+        service.probes = Err(Finding::Failed(Cause::NoMember));
+    }
+
+    match &spec.front {
+        _ if state.level < Level::FIFTH => {}
+        Front::Http(site) => service.publish(state, resource, site, &entrances),
+        Front::Tcp(Some(port)) => {
+            service
+                .ways
+                .push(entrances.iter().map(|entrance| ways::visit(state, *entrance, *port, None)).collect());
+        }
+        Front::Tcp(None) | Front::Private(_) | Front::Closed => {}
+    }
+    Some(service)
 }
 
 /// Plans probes that check that every router has switched to the live release. Returns `None` once no
@@ -132,29 +241,52 @@ pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
 }
 
 fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {
-    let (spec, status) =
-        (state.spec_of::<Database>(resource.id)?, state.storage.databases.get(&resource.id)?);
-    let probes = match status.primary {
-        Some(primary) => {
-            let outside = spec.outside.as_ref().and_then(|outside| outside.external.zip(outside.address));
-            let entrance = outside.map(|(external, address)| Target::Entrance { external, address });
-            let entrance = entrance.and_then(|target| Some((state.entrance(resource.id)?, target)));
-            Ok([(primary, Target::Database(resource.id))].into_iter().chain(entrance).collect())
-        }
-        None if status.is_lost() => Err("it was lost with its servers".into()),
-        None => Err("it has no primary".into()),
+    let spec = state.spec_of::<Database>(resource.id)?;
+    let status = state.storage.databases.get(&resource.id)?;
+    let mut service = Service::of(ServiceKind::Database, resource);
+    service.pause = pauses::of_database(state, resource, spec, status, now);
+    if !state.takes_writes(resource.id) {
+        service.account = why_no_writes(state, status);
+    }
+    let Some(primary) = status.primary else {
+        let why = if status.is_lost() { "it was lost with its servers" } else { "it has no primary" };
+        service.probes = Err(failed(why));
+        return Some(service);
     };
-    let awaits_replica =
-        !spec.may_be_alone() && status.primary.is_some() && status.confirmed().next().is_none();
-    let is_young = now.since_ms(resource.created_at) < STARTED_WITHIN_MS;
-    let phase = status.primary.and_then(|node| status.members.get(&node)).map(|member| member.phase);
-    // A restore has no time limit, because its duration depends on the data.
-    let is_being_restored = spec.from.is_some() && phase == Some(MemberPhase::Starting);
-    let is_being_created =
-        if status.generation == 0 { is_young || is_being_restored } else { is_young && awaits_replica };
-    // Look only at the primary's phase, because replicas report failures until the primary has started.
-    let is_new = is_being_created && phase != Some(MemberPhase::Failing);
-    Some(Service { is_new, ..service(ServiceKind::Database, resource, probes) })
+
+    let mut probes = vec![(primary, Target::Database(resource.id))];
+    let outside = spec.outside.as_ref().and_then(|outside| outside.external.zip(outside.address));
+    if let Some(((external, address), entrance)) = outside.zip(state.entrance(resource.id)) {
+        probes.push((entrance, Target::Entrance { external, address }));
+        if state.level >= Level::FIFTH {
+            service.ways.push(Vec::from_iter(ways::to_database(state, spec, entrance)));
+        }
+    }
+    service.probes = Ok(probes);
+    Some(service)
+}
+
+/// Why a database takes no writes, as far as its members have reported it.
+fn why_no_writes(state: &State, status: &DatabaseStatus) -> Option<Cause> {
+    let upgrade = status.upgrade_in_progress();
+    let mut causes = Vec::from_iter(
+        upgrade.map(|upgrade| format!("its upgrade to {} is {}", upgrade.to, upgrade.phase.word())),
+    );
+    for (id, member) in &status.members {
+        let Some(node) = state.nodes.get(id) else { continue };
+        let name = &node.profile.name;
+        if !node.is_up() {
+            causes.push(format!("{name} is down"));
+        } else if member.phase == MemberPhase::Failing {
+            causes.extend(member.message.iter().map(|message| format!("on {name}, {message}")));
+        } else if status.primary == Some(*id) {
+            causes.extend(member.health.write_error.clone());
+            let waiting = member.health.waiting_commits as usize;
+            causes.extend((waiting > 0).then(|| count(waiting, "waiting commit")));
+        }
+    }
+    (!causes.is_empty())
+        .then(|| Cause::Check(format!("it takes no writes at the moment: {}", causes.join("; "))))
 }
 
 /// Plans the probes of a share, or of a volume that is exported over iSCSI.
@@ -166,13 +298,13 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
             state.each::<IscsiExport>().any(|(_, it)| it.volume == id).then_some(Target::IscsiTarget(id))?
         }
     };
-    if let Some(fill) = state.fill_of(id) {
-        let probes = Err("it is being restored".into());
-        return Some(Service { is_new: fill.is_new, ..service(ServiceKind::Share, resource, probes) });
-    }
-    let probes = head(state, id).map(|(node, volume)| vec![(node, volume), (node, server)]);
-    let is_new = now.since_ms(resource.created_at) < SERVED_WITHIN_MS;
-    Some(Service { is_new, ..service(ServiceKind::Share, resource, probes.ok_or("it has no server".into())) })
+    let probes = match head(state, id) {
+        _ if state.fill_of(id).is_some() => Err(failed("it is being restored")),
+        Some((node, volume)) => Ok(vec![(node, volume), (node, server)]),
+        None => Err(failed("it has no server")),
+    };
+    let pause = pauses::of_share(state, resource, now);
+    Some(Service { probes, pause, ..Service::of(ServiceKind::Share, resource) })
 }
 
 fn head(state: &State, volume: ResourceId) -> Option<Probe> {
@@ -186,7 +318,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     }
     let (status, age_ms) = (&vm.status, now.since_ms(vm.status.since));
     let fill = state.fill_of_vm(vm.id);
-    let probes = match vm.node().filter(|_| status.phase == VmPhase::Running) {
+    let probes: Result<Vec<Probe>, String> = match vm.node().filter(|_| status.phase == VmPhase::Running) {
         Some(node) => {
             let disks = state.volumes_of(vm.id).map(|(volume, _)| {
                 head(state, volume.id).ok_or_else(|| format!("its volume {} is not open", volume.name))
@@ -198,18 +330,8 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
         None if fill.is_some() => Err("its disks are being restored".into()),
         None => Err(status.message.clone().unwrap_or_else(|| "its guest is not running".into())),
     };
-    // Only a requested start counts as starting. A VM that restarts in place after a failure counts as down.
-    let is_requested = status.observed_generation < vm.generation && status.failures == 0;
-    let is_starting = is_requested && status.phase != VmPhase::Crashed && age_ms < STARTED_WITHIN_MS;
-    Some(Service {
-        kind: ServiceKind::Vm,
-        id: vm.id.to_string(),
-        name: vm.spec.name.clone(),
-        project: Some(vm.spec.project),
-        probes,
-        is_new: fill.map_or(is_starting, |fill| fill.is_new),
-        dependencies: Vec::new(),
-    })
+    let service = Service::new(ServiceKind::Vm, vm.id.to_string(), &vm.spec.name, Some(vm.spec.project));
+    Some(Service { probes: probes.map_err(failed), pause: pauses::of_vm(state, vm, now), ..service })
 }
 
 /// Plans probes of a schedule's backup folder, which may be on any server.

@@ -2,17 +2,18 @@
 
 use axum::extract::Path;
 use scp_cluster::{full_disks::nearly_full, probe::Recency};
-use scp_model::{Kind, vm::Vm};
+use scp_model::{Kind, verdict::ServiceKind, vm::Vm};
 
 use crate::{
     authorize::Action,
     body::Params,
     call::{Answer, Call},
-    probes::{Prober, Service, plan, result},
+    probes::{Prober, Service, plan},
     v1::{self, Problem, ServiceState},
+    view::verdict::bare_result,
 };
 
-/// Request the application's health check through the router, and probe its databases and shares.
+/// The application's verdict: from its health check, its addresses, its databases and shares, and its visitors' requests.
 #[utoipa::path(get, path = "/v1/apps/{name}/probe", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -72,7 +73,7 @@ pub(crate) async fn probe_vm(
 async fn probe_resource(call: &Call, kind: Kind, name: &str, query: &v1::OneQuery) -> Answer {
     let key = call.find_resource(kind, name, query.project.as_deref())?.key();
     let mut service = plan::resource(&call.state, key, call.cluster().now());
-    if let Some(Service { kind: v1::ServiceKind::Application, probes: Ok(probes), .. }) = &mut service {
+    if let Some(Service { kind: ServiceKind::Application, probes: Ok(probes), .. }) = &mut service {
         probes.extend(plan::routers(&call.state, key.id).unwrap_or_default());
     }
     probe(call, service).await
@@ -81,8 +82,11 @@ async fn probe_resource(call: &Call, kind: Kind, name: &str, query: &v1::OneQuer
 async fn probe(call: &Call, service: Option<Service>) -> Answer {
     let checked =
         Prober::new(call.cluster(), &call.state, Recency::Now).check(Vec::from_iter(service)).await.pop();
-    call.ok(&checked
-        .map_or_else(|| result(ServiceState::Stopped, "it is not meant to be running"), |it| it.result))
+    let stopped = || v1::ProbeResult {
+        reason: "it is not meant to be running".into(),
+        ..bare_result(ServiceState::Stopped)
+    };
+    call.ok(&checked.map_or_else(stopped, |checked| checked.result))
 }
 
 /// Marks the running VMs that are blocked on a disk. VM lists are requested often, so nodes are probed only

@@ -14,7 +14,7 @@ use std::{
 
 use scp_cluster::Consistency;
 use scp_model::{
-    Timestamp,
+    Name, Timestamp,
     staff::{Login, LoginCode, Person, Refusal, Reply, Request},
 };
 use scp_state::State;
@@ -23,7 +23,7 @@ use self::pass::Claims;
 use crate::{
     Code, Server,
     attempts::{self, StaffMember},
-    providers::users::disabled,
+    providers::{Opened, ldap::Connection, oidc::Issuer, users::disabled},
     v1::Problem,
 };
 
@@ -69,6 +69,18 @@ impl StaffLogins {
 
     pub async fn answer(&self, request: Request) -> Reply {
         self.execute(request).await.unwrap_or_else(Reply::Refused)
+    }
+
+    /// Checks that a directory could take a login now.
+    pub async fn check_directory(&self, name: &Name) -> Result<(), String> {
+        let read = self.server.shared.cluster.read(Consistency::Stale).await;
+        let state = read.map_err(|error| error.to_string())?.state;
+        let provider =
+            Opened::named(&self.server, &state, name.as_str()).map_err(|problem| problem.detail)?;
+        match provider.settings.issuer() {
+            Some(_) => Issuer::discover(&self.server, &provider).await.map(drop),
+            None => Connection::open(&provider).await.map(drop),
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Reply, Refusal> {

@@ -202,6 +202,11 @@ pub(super) fn degraded(app: AppRecord<'_>) -> Option<String> {
     })
 }
 
+/// Why an application lacks instances. An instance's own error says more than the phase of a rollout.
+pub(crate) fn why_unavailable(state: &State, app: AppRecord<'_>) -> Option<String> {
+    unhealthy(app).or_else(|| standing(state, app).1)
+}
+
 /// Why an instance is unhealthy, if one is.
 pub(super) fn unhealthy(app: AppRecord<'_>) -> Option<String> {
     app.status.instances.values().find_map(|it| match &it.run {

@@ -1,25 +1,23 @@
-//! Events and warnings of applications, shares and certificates.
+//! Events and warnings of applications and certificates.
 
 use scp_model::{
     Timestamp,
     app::status::AppEvent,
     sandbox::Power,
     site::{Certificate, Issued},
-    volume::Volume,
 };
 use scp_state::{State, apps::AppRecord};
 use serde_json::{Value, json};
 
 use super::{
     Names,
-    app::{degraded, healthy, standing, unhealthy},
+    app::{degraded, healthy, why_unavailable},
     node_reference,
     warnings::{WARNINGS_EACH, Warnings},
 };
 use crate::v1;
 
-/// Time within which a service is expected to recover. Replacing an instance or a share's server takes
-/// seconds.
+/// Time within which a service is expected to recover. Replacing an instance takes seconds.
 const RECOVERED_WITHIN_MS: u64 = 60_000;
 /// Notice period before a certificate expires, which leaves time to buy a new one.
 const EXPIRY_NOTICE_MS: u64 = 21 * 24 * 3600 * 1000;
@@ -94,7 +92,6 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let message = scp_model::message::app_service_down(name, names.words(&why));
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
-    warn_of_shares(state, names, out);
     for (resource, certificate) in state.each::<Certificate>() {
         let (host, failure) = (names.words(&certificate.host), certificate.failure.as_ref());
         let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
@@ -133,66 +130,21 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// Whether an application's problem has lasted long enough to be reported. One that has lost all of its
-/// healthy instances is reported immediately.
+/// Whether an application has lacked some of its instances for long enough to be reported. One that has none is down.
 fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
-    // Allow a grace period for a recent rollout: a persistent application briefly has no instance during each
-    // release, while the router holds its requests.
-    let is_young =
-        |it: &&scp_model::app::status::Release| state.time.since_ms(it.waiting_since) < RECOVERED_WITHIN_MS;
-    if app
-        .status
-        .next
-        .and(app.status.newest())
-        .filter(is_young)
-        .is_some_and(|it| it.template.persistence.is_some())
-    {
-        return false;
-    }
-    let changes = app
-        .status
-        .instances
-        .values()
-        .filter(|it| it.is_web())
-        .map(|it| it.placed_at)
-        .chain([app.status.scaled_at]);
+    let web = app.status.instances.values().filter(|instance| instance.is_web());
+    let changes = web.map(|instance| instance.placed_at).chain([app.status.scaled_at]);
     let is_old = changes.max().is_some_and(|at| state.time.since_ms(at) >= RECOVERED_WITHIN_MS);
-    is_old || app.status.failures.is_some() || healthy(state, app) == 0
+    healthy(state, app) > 0 && (is_old || app.status.failures.is_some())
 }
 
 fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnings) {
     let (id, healthy, wanted) = (app.resource.id, healthy(state, app), app.status.wanted);
     let name = names.of(&app.resource.name, id);
-    // Prefer an instance's own error to the application's phase, which would only say that a rollout is in
-    // progress.
-    let why = unhealthy(app)
-        .or_else(|| standing(state, app).1)
-        .map_or_else(String::new, |why| format!(": {}", names.words(&why)));
+    let why = why_unavailable(state, app).map_or_else(String::new, |why| format!(": {}", names.words(&why)));
     let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");
     let remedy = format!("See why: scpctl app explain {name}");
-    if healthy == 0 {
-        out.add("app_unavailable", message, remedy).about(id).critical();
-    } else {
-        out.add("app_degraded", message, remedy).about(id);
-    }
-}
-
-fn warn_of_shares(state: &State, names: Names, out: &mut Warnings) {
-    let shares = state.each::<Volume>().filter(|(it, volume)| {
-        let head = state.storage.volumes.get(&it.id).and_then(|status| status.head);
-        let is_served = head.and_then(|head| state.nodes.get(&head.node)).is_some_and(|node| node.is_up());
-        volume.share.is_some()
-            && state.fill_of(it.id).is_none()
-            && !is_served
-            && state.time.since_ms(it.created_at) >= RECOVERED_WITHIN_MS
-    });
-    for (resource, _) in shares.take(WARNINGS_EACH) {
-        let name = names.of(&resource.name, resource.id);
-        let message = format!("share {name} has no server at the moment, and its clients wait");
-        out.add("share_unavailable", message, format!("See its replicas: scpctl volume explain {name}"))
-            .about(resource.id)
-            .critical();
-    }
+    out.add("app_degraded", message, remedy).about(id).of_project(app.resource.project);
 }
 
 /// Returns a warning if a certificate has expired or is about to. ACME certificates get no advance notice,

@@ -44,6 +44,7 @@ pub(crate) mod theft;
 mod trash;
 pub mod tunnels;
 pub(crate) mod vaults;
+pub(crate) mod verdict;
 mod vm;
 mod vm_control;
 mod warnings;
@@ -55,7 +56,7 @@ use scp_state::State;
 
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, app_settings_at, last_app, staff_only, task},
+    app::{app, app_settings, app_settings_at, last_app, staff_only, task, why_unavailable},
     app_service::{app_services, instance_of_services},
     event::event,
     federation::countries_in,

@@ -13,12 +13,12 @@ use super::{
     status::Seen,
     warnings::{named, plural},
 };
-use crate::probes::{Evidence, plan};
+use crate::probes::{Outcomes, plan};
 
 /// The volumes, shares and databases that would be lost with the city's servers.
 pub(crate) fn without_outside_backup(
     state: &State,
-    folders: &Evidence,
+    folders: &Outcomes,
     now: Timestamp,
     is_visible: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<scp_model::ResourceKey> {
@@ -35,7 +35,7 @@ pub(crate) fn without_outside_backup(
 
 /// Whether a schedule's backup folder is on storage outside the servers. It is not if any server has the
 /// repository on its own disk, as happens when a NAS that other servers have mounted is not mounted there.
-fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> bool {
+fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Outcomes) -> bool {
     let probes = plan::folder(state, schedule);
     let is_found = |place| probes.iter().any(|probe| folders.get(probe) == Some(&Outcome::Folder(place)));
     is_found(FolderPlace::Outside) && !is_found(FolderPlace::OwnDisk)

@@ -1,16 +1,18 @@
 //! Counts of the services that work, and warnings about the others and about shares that fill up.
 
+use std::collections::BTreeMap;
+
 use scp_cluster::probe::ShareUsage;
-use scp_model::resource::Resource;
+use scp_model::verdict::{ServiceKind, ServiceState};
 
 use super::{
-    Names,
+    Names, verdict,
     warnings::{WARNINGS_EACH, Warnings, named, plural},
 };
 use crate::{
     health::ServiceFacts,
-    probes::{Checked, Service, noun},
-    v1::{self, ServiceKind, ServiceState},
+    probes::{Checked, Service},
+    v1,
 };
 
 /// Maximum number of problems listed, which bounds the size of the status when a large city fails.
@@ -18,61 +20,88 @@ const PROBLEMS_MAX: usize = 100;
 /// Usage from which a share is reported as nearly full, which leaves time to enlarge it.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
-pub(crate) fn facts(services: &[Checked]) -> [ServiceFacts; 4] {
-    [ServiceKind::Application, ServiceKind::Database, ServiceKind::Share, ServiceKind::Vm].map(|kind| {
-        let results = || services.iter().filter(|it| it.service.kind == kind).map(|it| &it.result);
-        let count = |state| results().filter(|result| result.state == state).count();
-        ServiceFacts {
-            noun: noun(kind),
-            working: count(ServiceState::Working),
-            down: count(ServiceState::Down),
-            unchecked: count(ServiceState::Unchecked),
-            needing_upgrade: results().filter(|result| result.needs_upgrade).count(),
-            starting: count(ServiceState::Starting),
-        }
-    })
+pub(super) fn facts(services: &[Checked], names: Names) -> Vec<ServiceFacts> {
+    let facts = |checked: &Checked| ServiceFacts {
+        kind: checked.service.kind,
+        name: (names == Names::Told).then(|| checked.service.name.to_string()),
+        state: checked.verdict.state,
+        needs_upgrade: checked.result.needs_upgrade,
+    };
+    services.iter().map(facts).collect()
+}
+
+pub(crate) fn counts(services: &[Checked], kind: ServiceKind) -> v1::ServiceCounts {
+    let mut counts = v1::ServiceCounts::default();
+    for checked in services.iter().filter(|checked| checked.service.kind == kind) {
+        counts.total += 1;
+        *match checked.verdict.state {
+            ServiceState::Down => &mut counts.down,
+            ServiceState::Degraded => &mut counts.degraded,
+            ServiceState::Maintenance => &mut counts.maintenance,
+            ServiceState::Unchecked => &mut counts.unchecked,
+            ServiceState::Paused => &mut counts.paused,
+            ServiceState::Starting => &mut counts.starting,
+            ServiceState::Working => &mut counts.working,
+        } += 1;
+    }
+    counts
 }
 
 pub fn summary(services: &[Checked], names: Names) -> v1::Services {
-    let [applications, databases, shares, vms] = facts(services).map(|kind| v1::ServiceCounts {
-        total: kind.total() as u64,
-        working: kind.working as u64,
-        down: kind.down as u64,
-        unchecked: kind.unchecked as u64,
-        starting: kind.starting as u64,
-    });
-    let mut problems: Vec<_> =
-        services.iter().filter(|it| it.result.state != ServiceState::Working).collect();
-    problems.sort_by_key(|it| it.result.state);
-    let problems =
-        problems.into_iter().take(PROBLEMS_MAX).map(|Checked { service, result, .. }| v1::ServiceProblem {
-            kind: service.kind,
-            id: service.id.clone(),
-            name: names.of(&service.name, &service.id),
-            state: result.state,
-            reason: names.words(&result.reason).to_owned(),
-        });
-    v1::Services { applications, databases, shares, vms, problems: problems.collect() }
+    let mut problems: Vec<_> = services.iter().filter_map(|checked| problem(checked, names)).collect();
+    problems.sort_by_key(|problem| problem.state);
+    problems.truncate(PROBLEMS_MAX);
+
+    let [applications, databases, shares, vms, load_balancers] =
+        ServiceKind::ALL.map(|kind| counts(services, kind));
+    v1::Services { applications, databases, shares, vms, load_balancers, problems }
 }
 
-/// Adds warnings for the problems that probes found and the state does not show.
+fn problem(checked: &Checked, names: Names) -> Option<v1::ServiceProblem> {
+    let service = &checked.service;
+    let origin = checked.verdict.cause.as_ref()?.origin(&service.id);
+    let v1::ProbeResult { state, reason, cause, remedy, .. } =
+        verdict::result(service, &checked.verdict, names);
+    let name = names.of(&service.name, &service.id);
+    Some(v1::ServiceProblem {
+        kind: service.kind.into(),
+        id: service.id.clone(),
+        name,
+        state,
+        reason,
+        cause,
+        origin,
+        remedy,
+    })
+}
+
+/// Takes up to [`WARNINGS_EACH`] services of each project, so that one project's failures hide no other's.
+fn of_each_project<'a>(services: impl Iterator<Item = &'a Checked>) -> impl Iterator<Item = &'a Checked> {
+    let mut taken = BTreeMap::new();
+    services.filter(move |checked| {
+        let count = taken.entry(checked.service.project).or_insert(0);
+        *count += 1;
+        *count <= WARNINGS_EACH
+    })
+}
+
+/// Adds a warning for each service whose clients are not served.
 pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.
-    let shares = services.iter().filter_map(|it| Some((&it.service, it.usage?)));
-    let filling = shares.filter(|(_, usage)| fullest(usage).0 >= NEARLY_FULL_PERCENT);
-    filling.take(WARNINGS_EACH).for_each(|(share, usage)| warn_of_usage(share, &usage, names, out));
-    // The other warnings about VMs are summaries. An alert is sent once per warning, so one VM would hide the next.
-    let needs_warning = |it: &Checked| it.service.probes.is_ok() || it.service.kind == ServiceKind::Vm;
-    let failed = services.iter().filter(|it| it.result.state == ServiceState::Down && needs_warning(it));
-    failed.take(WARNINGS_EACH).for_each(|it| warn_of_failure(it, names, out));
-    let unchecked: Vec<_> = services.iter().filter(|it| it.result.state == ServiceState::Unchecked).collect();
+    let is_filling =
+        |checked: &&Checked| checked.usage.is_some_and(|usage| fullest(&usage).0 >= NEARLY_FULL_PERCENT);
+    for checked in of_each_project(services.iter().filter(is_filling)) {
+        warn_of_usage(&checked.service, &checked.usage.unwrap_or_default(), names, out);
+    }
+
+    let failing = services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked);
+    of_each_project(failing).for_each(|checked| warn_of_failure(checked, names, out));
+
+    let unchecked: Vec<_> =
+        services.iter().filter(|checked| checked.verdict.state == ServiceState::Unchecked).collect();
     let describe = |Checked { service, result, .. }: &&Checked| {
-        format!(
-            "{} {} ({})",
-            noun(service.kind),
-            names.of(&service.name, &service.id),
-            names.words(&result.reason)
-        )
+        let name = names.of(&service.name, &service.id);
+        format!("{} {name} ({})", service.kind.noun(), names.words(&result.reason))
     };
     if !unchecked.is_empty() {
         let list: Vec<String> = unchecked.iter().map(describe).collect();
@@ -86,31 +115,27 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     }
 }
 
-pub(super) fn warn_of_balancers(failing: &[Resource], names: Names, out: &mut Warnings) {
-    for Resource { id, name, .. } in failing.iter().take(WARNINGS_EACH) {
-        let message = format!("load balancer {} has no healthy member", names.of(name, id));
-        let remedy = format!("See its members: scpctl lb show {id}");
-        out.add("load_balancer_unavailable", message.clone(), remedy).about(id).failure(message);
-    }
-}
-
-fn warn_of_failure(Checked { service, result, .. }: &Checked, names: Names, out: &mut Warnings) {
-    let (name, id) = (names.of(&service.name, &service.id), &service.id);
-    // Use the id in the suggested commands, because unlike a name it works from any project.
-    let (code, remedy) = match service.kind {
-        ServiceKind::Application => ("app_unavailable", format!("See its log: scpctl app logs {id}")),
-        ServiceKind::Database => ("database_unavailable", format!("See its members: scpctl db show {id}")),
-        ServiceKind::Share => ("share_unavailable", format!("See its replicas: scpctl volume explain {id}")),
-        ServiceKind::Vm => (
-            "vm_unavailable",
-            format!(
-                "Fix any warning about disks and servers; a waiting guest then continues. See the VM: scpctl vm show {id}"
-            ),
-        ),
+fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
+    let Service { kind, id, name, project, .. } = &checked.service;
+    let is_in_maintenance = checked.verdict.state == ServiceState::Maintenance;
+    let code = match kind {
+        ServiceKind::Application if is_in_maintenance => "app_maintenance",
+        ServiceKind::Application => "app_unavailable",
+        ServiceKind::Database => "database_unavailable",
+        ServiceKind::Share => "share_unavailable",
+        ServiceKind::Vm => "vm_unavailable",
+        ServiceKind::LoadBalancer => "load_balancer_unavailable",
     };
-    if !out.list.iter().any(|warning| warning.id == format!("{code}:{id}")) {
-        let message = format!("{} {name} is down: {}", noun(service.kind), names.words(&result.reason));
-        out.add(code, message, remedy).about(id).critical();
+    if out.list.iter().any(|warning| warning.id == format!("database_lost:{id}")) {
+        return;
+    }
+
+    let result = verdict::result(&checked.service, &checked.verdict, names);
+    let message =
+        format!("{} {} is {}: {}", kind.noun(), names.of(name, id), result.state.words(), result.reason);
+    let added = out.add(code, message, result.remedy).about(id).of_project(*project);
+    if !is_in_maintenance {
+        added.critical();
     }
 }
 
@@ -125,5 +150,5 @@ fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Names, out: &mut Wa
     let ((percent, what), id) = (fullest(usage), &share.id);
     let message = format!("share {} uses {percent} % of its {what}", names.of(&share.name, id));
     let remedy = format!("Enlarge it: scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20));
-    out.add("share_fills_up", message, remedy).about(id);
+    out.add("share_fills_up", message, remedy).about(id).of_project(share.project);
 }

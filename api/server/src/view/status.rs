@@ -45,8 +45,6 @@ pub(crate) struct Seen {
     pub names: Names,
     /// The services that the caller may see, with the results of their probes.
     pub services: Vec<Checked>,
-    /// Load balancers whose members all fail their health checks.
-    pub failing_balancers: Vec<Resource>,
     /// The caller's volumes and databases that have no backup outside the servers.
     pub without_outside_backup: Vec<ResourceKey>,
     /// Nodes that are marked down although their machines are reachable, so that only `scpd` is not responding.
@@ -180,7 +178,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
     let waits =
         |vm: &&Vm| vm.status.phase == VmPhase::Pending && seen.at.since_ms(vm.status.since) >= WAITING_MS_MIN;
     Facts {
-        services: services::facts(&seen.services),
+        services: services::facts(&seen.services, seen.service_names()),
         nodes: state.nodes.values().map(fact).collect(),
         has_leader: quorum == Quorum::Reached,
         vms_waiting: state.compute.vms.values().filter(waits).count(),

@@ -165,7 +165,6 @@ fn service_warnings(state: &State, seen: &Seen, names: Names, out: &mut Warnings
     databases::warn(state, names, out);
     app_notices::warn(state, names, out);
     super::services::warn(&seen.services, names, out);
-    super::services::warn_of_balancers(&seen.failing_balancers, names, out);
     super::alerts::warn(state, seen, names, out);
 }
 

@@ -210,7 +210,7 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
         while answered_at.elapsed() < host.wait_limit().max(10 * PROBE_INTERVAL) {
             sleep(PROBE_INTERVAL).await;
             let is_down = match client.probe("databases", &login.id).await {
-                Ok(found) => found.is_some_and(|it| it.state != ServiceState::Working && !it.needs_upgrade),
+                Ok(found) => found.is_some_and(|it| it.is_awaited() || it.state == ServiceState::Stopped),
                 Err(error) => error.problem().is_none(),
             };
             if !is_down {

@@ -16,6 +16,8 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// change, so early failures usually clear quickly.
 const QUICK_RETRY_FOR: Duration = Duration::from_millis(300);
 const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Time in which all routers have a new route and its certificate.
+const SETTLES_WITHIN: Duration = Duration::from_secs(4);
 /// A service that has just been started is expected to fail its probes for this long.
 const STARTUP_TIME: Duration = Duration::from_secs(15);
 
@@ -26,7 +28,16 @@ pub(super) fn progress(host: &dyn Host, started: Instant, found: ProbeResult) ->
     if is_early { "waiting for it to answer".into() } else { found.reason }
 }
 
-/// Probes an object, and returns the result if it shows a problem. Returns `None` if the object works, is
+async fn verdict(
+    host: &dyn Host,
+    client: &Client,
+    collection: &str,
+    id: &str,
+) -> std::result::Result<Option<ProbeResult>, ClientError> {
+    client.clone().with_deadline(PROBE_DEADLINE.min(host.wait_limit())).probe(collection, id).await
+}
+
+/// Probes an object, and returns its verdict if it does not answer. Returns `None` also if the object is
 /// stopped, or is on a server whose release has no probes.
 pub(super) async fn problem(
     host: &dyn Host,
@@ -34,10 +45,7 @@ pub(super) async fn problem(
     collection: &str,
     id: &str,
 ) -> std::result::Result<Option<ProbeResult>, ClientError> {
-    let client = client.clone().with_deadline(PROBE_DEADLINE.min(host.wait_limit()));
-    let found = client.probe(collection, id).await?;
-    Ok(found
-        .filter(|it| !matches!(it.state, ServiceState::Working | ServiceState::Stopped) && !it.needs_upgrade))
+    Ok(verdict(host, client, collection, id).await?.filter(ProbeResult::is_awaited))
 }
 
 /// Returns why a VM that is reported as running does not work. A guest that still seems to be booting counts
@@ -50,18 +58,32 @@ pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<O
     }
 }
 
-/// Waits until an application, a share or an exported volume answers.
+/// Waits until an application, a share or an exported volume answers. Warns if its visitors are not served all the same.
 pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: &Resource<T>) -> Result<()> {
     let started = Instant::now();
-    super::until(host, &resource.name, "see what does not work: scpctl status", || async {
+    let found = super::until(host, &resource.name, "see what does not work: scpctl status", || async {
         let quick_until = Instant::now() + QUICK_RETRY_FOR;
-        while let Some(found) = problem(host, client, T::PATH, &resource.id).await? {
+        loop {
+            let Some(found) = verdict(host, client, T::PATH, &resource.id).await? else {
+                return Ok(Ok(None));
+            };
+            let may_settle =
+                found.answers && found.state < ServiceState::Working && started.elapsed() < SETTLES_WITHIN;
+            if !found.is_awaited() && !may_settle {
+                return Ok(Ok(Some(found)));
+            }
             if Instant::now() >= quick_until {
                 return Ok(Err(progress(host, started, found)));
             }
             tokio::time::sleep(QUICK_RETRY_DELAY).await;
         }
-        Ok(Ok(()))
     })
-    .await
+    .await?;
+
+    if let Some(ProbeResult { state, reason, remedy, .. }) =
+        found.filter(|found| found.state < ServiceState::Unchecked)
+    {
+        host.say(format!("warning: {} is {}: {reason}. {remedy}", resource.name, state.words()));
+    }
+    Ok(())
 }

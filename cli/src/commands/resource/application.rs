@@ -19,13 +19,14 @@ mod shown;
 mod tasks;
 mod transfer;
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use scp_client::v1::{self, Resource, ResourceKind};
 pub use scp_workflow::wait::rollout;
 
 use self::change::Named;
 pub use self::transfer::save_to;
+use super::verdict::{self, WithVerdict};
 use super::{Verb, run as run_verb};
 use crate::{
     app::App,
@@ -158,24 +159,10 @@ async fn find(name: &str, app: &App) -> Result<Application> {
     Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
 }
 
-/// Shows an application, and probes it with a test request, because its instances' own health checks take a
-/// while to notice a hang.
 async fn show_probed(name: &str, app: &App) -> Result<()> {
-    const PROBED_WITHIN: Duration = Duration::from_secs(5);
-    let (mut found, client) = (find(name, app).await?, app.client().await?);
-    if found.spec.phase == v1::AppPhase::Running && app.city.is_none() {
-        let failure = match tokio::time::timeout(PROBED_WITHIN, client.probe(v1::App::PATH, &found.id)).await
-        {
-            Ok(Ok(probed)) => probed
-                .filter(|it| it.state <= v1::ServiceState::Unchecked && !it.needs_upgrade)
-                .map(|it| it.reason),
-            // Do not warn if the API call itself failed, because that says nothing about the application's health.
-            Ok(Err(_)) => None,
-            Err(_) => Some(format!("no response within {} s", PROBED_WITHIN.as_secs())),
-        };
-        found.spec.warnings.extend(failure.map(|why| format!("a test request has just failed: {why}")));
-    }
-    app.out.data(&found, super::show)
+    let shown = find(name, app).await?;
+    let found = WithVerdict { verdict: verdict::of(&shown, app).await?, shown };
+    app.out.data(&found, |found| super::show(&found.shown) + &found.lines())
 }
 
 async fn open(name: &str, app: &App) -> Result<()> {

@@ -20,6 +20,7 @@ pub mod server_group;
 pub mod share;
 pub mod staff;
 pub mod subnet;
+mod verdict;
 pub mod volume;
 mod volume_check;
 

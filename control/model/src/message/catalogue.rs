@@ -78,6 +78,27 @@ catalogue! {
     vip_port_in_use(balancer) = "belongs to load balancer {balancer}, so it keeps its address, and has no VM, security groups or address pairs";
     listener_port_taken(port, balancer) = "{port} is in use by load balancer {balancer} at the same address; choose another";
 
+    // The verdicts of services.
+    no_healthy_member() = "it has no healthy member";
+    port_blocked(node, port, address) = "{node} cannot connect to port {port} of {address}";
+    router_cut_off(node) = "the router on {node} cannot reach it";
+    served_certificate_expired(host) = "the certificate of {host} has expired";
+    served_certificate_unfit(host) = "the router has no valid certificate for {host}";
+    staff_directory_unavailable(directory) = "staff cannot log in, because the directory {directory} is unavailable";
+    staff_directory_missing() = "staff cannot log in, because it has no directory";
+    maintenance_page() = "its own page announces maintenance";
+    requests_fail(failures, requests, why) = "{failures} of its last {requests} requests have failed: {why}";
+    page_returns(method, path, status) = "{method} {path} returns {status}";
+    page_is_blank(method, path) = "{method} {path} returns an empty page";
+    page_hangs(method, path) = "{method} {path} hangs";
+    page_unreachable() = "a router cannot connect to it";
+    page_redirects_endlessly(path) = "GET {path} redirects in a loop";
+    paused_for_creation(why) = "it is being created ({why})";
+    paused_for_start(why) = "it is being started ({why})";
+    paused_for_restore(why) = "its data is being restored ({why})";
+    paused_for_update(why) = "it is being updated ({why})";
+    paused_for_move(why) = "it is moving to another server ({why})";
+
     // Operations.
     unknown_operation() = "is unknown";
     other_runner() = "is another node";

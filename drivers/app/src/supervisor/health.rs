@@ -4,9 +4,14 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper::{Request, StatusCode, header};
+use hyper::{HeaderMap, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use scp_model::app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT};
+use scp_model::{
+    app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT},
+    message,
+    site::Route,
+    verdict::redirects::{Trail, Turn},
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
@@ -35,11 +40,21 @@ pub(super) enum Verdict {
 
 struct Answer {
     status: StatusCode,
+    headers: HeaderMap,
     is_empty: bool,
 }
 
+/// How far a check goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// Any response shows that a running process is alive.
+    FirstResponse,
+    /// A new instance has to serve the page to which it redirects.
+    Redirects,
+}
+
 /// Runs one health check, without a timeout.
-pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
+pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
     let program = &instance.spec.order.program;
     if program.health.kind == HealthKind::Process {
         tokio::time::sleep(PROCESS_SETTLES_AFTER).await;
@@ -60,7 +75,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
     }
     let prefix = url_path(&program.prefix).unwrap_or_default();
     if let Some(path) = prepared.launch.ready_path {
-        match get(instance, prepared, &format!("{prefix}{path}")).await {
+        match get(instance, prepared, &trail(instance, &format!("{prefix}{path}"))).await {
             Ok(answer) if answer.status == StatusCode::OK => {}
             Ok(_) => return Verdict::Bad("the server runs, but could not load the application".into()),
             Err(verdict) => return verdict,
@@ -72,14 +87,53 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
         HealthKind::Http { path } if path.starts_with(&format!("{prefix}/")) => path.clone(),
         HealthKind::Http { path } => format!("{prefix}/{}", path.trim_start_matches('/')),
     };
-    let Answer { status, is_empty } = match get(instance, prepared, &path).await {
-        Ok(answer) => answer,
-        Err(verdict) => return verdict,
-    };
+    let mut trail = trail(instance, &path);
+    loop {
+        let answer = match get(instance, prepared, &trail).await {
+            Ok(answer) => answer,
+            Err(verdict) => return verdict,
+        };
+        let location = answer.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
+        let Some(location) = location.filter(|_| answer.status.is_redirection() && depth == Depth::Redirects)
+        else {
+            return check_answer(instance, &trail, &answer);
+        };
+        let cookies =
+            answer.headers.get_all(header::SET_COOKIE).iter().filter_map(|value| value.to_str().ok());
+        match trail.turn(location, cookies) {
+            Turn::Follow => {}
+            Turn::Leave => return Verdict::Good,
+            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(&path).english()),
+        }
+    }
+}
+
+/// Starts at a path of the application's first host name.
+fn trail(instance: &Instance, path: &str) -> Trail {
+    let order = &instance.spec.order;
+    let prefix = url_path(&order.program.prefix).unwrap_or_default();
+    let route = |host: &String| Route { host: host.replace('*', "www"), path: prefix.to_string() };
+    let routes: Vec<Route> = order.hosts.iter().map(route).collect();
+    let host = routes.first().map_or("localhost".into(), |route| route.host.clone());
+    let mut trail = Trail::new(&host, path, routes);
+    // The site's settings are unknown here, so a redirect to plain HTTP may be right.
+    trail.allows_http = true;
+    trail
+}
+
+fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict {
+    let program = &instance.spec.order.program;
+    let Answer { status, is_empty, .. } = *answer;
+    let path = trail.path();
     let is_automatic = program.health.kind == HealthKind::Automatic;
     if status == StatusCode::INTERNAL_SERVER_ERROR {
         Verdict::Broken(format!("GET {path} returned {status}"))
-    } else if status.is_server_error() || status.is_client_error() && !is_automatic {
+    } else if status.is_server_error() {
+        Verdict::Bad(format!("GET {path} returned {status}"))
+    } else if !trail.is_at_start() {
+        // A redirect may lead to a login page, which refuses the request.
+        Verdict::Good
+    } else if status.is_client_error() && !is_automatic {
         Verdict::Bad(format!("GET {path} returned {status}"))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
         Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does"))
@@ -103,33 +157,28 @@ fn not_listening(prepared: &Prepared) -> Verdict {
     Verdict::Silent(format!("the process does not listen at port {port} (the variable PORT){instead}"))
 }
 
-async fn get(instance: &Instance, prepared: &Prepared, path: &str) -> Result<Answer, Verdict> {
+async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<Answer, Verdict> {
     let stream = instance.network.connect_to_front().await.map_err(|_| not_listening(prepared))?;
-    let host = instance.spec.order.hosts.first().map_or("localhost".into(), |host| host.replace('*', "www"));
     let answer = async {
         match &prepared.tls {
-            Some(identity) => request(identity.connect(stream).await?, &host, path).await,
-            None => request(stream, &host, path).await,
+            Some(identity) => request(identity.connect(stream).await?, trail).await,
+            None => request(stream, trail).await,
         }
     };
-    answer.await.map_err(|error| Verdict::Silent(format!("GET {path} got no response: {error}")))
+    answer.await.map_err(|error| Verdict::Silent(format!("GET {} got no response: {error}", trail.path())))
 }
 
-async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: &str) -> io::Result<Answer> {
-    let request = Request::get(path.replace(' ', "%20"))
-        .header(header::HOST, host)
-        .header(header::USER_AGENT, "scp-health-check")
-        .header(header::ACCEPT, "*/*")
-        .header(header::CONNECTION, "close")
-        .header("x-forwarded-proto", "https")
-        .header("x-forwarded-for", "127.0.0.1")
-        .body(Empty::<Bytes>::new())
-        .map_err(io::Error::other)?;
+async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {
+    let request = trail
+        .headers()
+        .into_iter()
+        .fold(Request::get(&trail.target), |request, (name, value)| request.header(name, value));
+    let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let answer = async {
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        let (status, mut body) = (response.status(), response.into_body());
+        let (head, mut body) = response.into_parts();
         let mut is_empty = true;
         // Read all of an ordinary page, so that the server logs no broken connection, but not all of an
         // endless stream.
@@ -139,7 +188,7 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: 
             is_empty &= frame.data_ref().is_none_or(|data| data.trim_ascii().is_empty());
             patience = if is_empty { patience } else { NEXT_FRAME_WITHIN };
         }
-        Ok(Answer { status, is_empty })
+        Ok(Answer { status: head.status, headers: head.headers, is_empty })
     };
     let drive = async {
         // Errors of the connection surface through the response.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Instance, Prepared,
-    health::{self, PROCESS_SETTLES_AFTER, Verdict},
+    health::{self, Depth, PROCESS_SETTLES_AFTER, Verdict},
     net::{self, TcpState},
     outcome, patience,
     web::{self, BAD_INTERVAL, CHECKS_IN_SILENCE, SILENT_INTERVAL},
@@ -92,15 +92,19 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         // During startup, the check needs a healthy response. Afterwards any response suffices, even an error
         // page, as for other applications.
         let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
+        let depth = if is_first { Depth::Redirects } else { Depth::FirstResponse };
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
         let mut why = "it does not respond".to_owned();
         let is_late = tokio::select! {
-            () = pass(instance, prepared, is_enough, &mut why) => false,
+            () = pass(instance, prepared, is_enough, depth, &mut why) => false,
             () = patience::used_up(prepared.sandbox.group(), limit) => true,
         };
         if is_late {
             report(instance, Some(&why));
-            while timeout(silence.max(limit), pass(instance, prepared, is_enough, &mut why)).await.is_err() {}
+            while timeout(silence.max(limit), pass(instance, prepared, is_enough, depth, &mut why))
+                .await
+                .is_err()
+            {}
         }
         if std::mem::take(&mut is_first) || is_late {
             report(instance, None);
@@ -130,10 +134,16 @@ async fn settle(prepared: &Prepared) {
 }
 
 /// Repeats the check until it passes. `why` has the last failure.
-async fn pass(instance: &Instance, prepared: &Prepared, is_enough: fn(&Verdict) -> bool, why: &mut String) {
+async fn pass(
+    instance: &Instance,
+    prepared: &Prepared,
+    is_enough: fn(&Verdict) -> bool,
+    depth: Depth,
+    why: &mut String,
+) {
     let mut pause = SILENT_INTERVAL;
     loop {
-        let verdict = check(instance, prepared).await;
+        let verdict = check(instance, prepared, depth).await;
         if is_enough(&verdict) {
             return;
         }
@@ -145,14 +155,14 @@ async fn pass(instance: &Instance, prepared: &Prepared, is_enough: fn(&Verdict) 
     }
 }
 
-async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
+async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
     let port = prepared.launch.port;
     if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
         return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}"));
     }
     match prepared.entry_point.as_ref().and_then(|it| it.check.as_ref()) {
         Some(check) => check.run(&prepared.launch.process).await,
-        None => health::check(instance, prepared).await,
+        None => health::check(instance, prepared, depth).await,
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     Instance, Prepared,
-    health::{self, Verdict},
+    health::{self, Depth, Verdict},
     load::Meter,
     net::{self, TcpState},
     patience,
@@ -105,7 +105,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let (mut last, mut broken) = (String::new(), 0);
     let cause = loop {
         let asked_at = Instant::now();
-        let verdict = before(&mut deadline, health::check(instance, prepared)).await;
+        let verdict = before(&mut deadline, health::check(instance, prepared, Depth::Redirects)).await;
         broken = if matches!(verdict, Ok(Verdict::Broken(_))) { broken + 1 } else { 0 };
         let (why, pause) = match verdict {
             Ok(Verdict::Good) => return Ok(()),
@@ -171,7 +171,7 @@ impl<'a> Watch<'a> {
         loop {
             match timeout(
                 start_timeout(self.instance, self.prepared),
-                health::check(self.instance, self.prepared),
+                health::check(self.instance, self.prepared, Depth::Redirects),
             )
             .await
             {
@@ -268,7 +268,7 @@ impl<'a> Watch<'a> {
     async fn answer(&self) -> Option<String> {
         let mut pause = SILENT_INTERVAL;
         loop {
-            match health::check(self.instance, self.prepared).await {
+            match health::check(self.instance, self.prepared, Depth::FirstResponse).await {
                 Verdict::Good => return None,
                 Verdict::Bad(why) | Verdict::Broken(why) => return Some(why),
                 Verdict::Silent(_) => sleep(pause).await,

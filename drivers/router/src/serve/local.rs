@@ -62,6 +62,7 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
         }
         ("status", "") => control::send(&mut stream, &server.status().await?).await,
         ("stats", "") => control::send(&mut stream, &server.stats()).await,
+        ("traffic", "") => control::send(&mut stream, &server.traffic()).await,
         ("configure", "") => {
             let result = server.configure(control::read_message(&mut stream).await?).await;
             let mut status = server.status().await?;

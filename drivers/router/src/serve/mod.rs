@@ -17,9 +17,9 @@ pub(crate) mod tls;
 mod tunnel;
 mod workers;
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
-use scp_model::NodeId;
+use scp_model::{NodeId, verdict::traffic::Traffic};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, watch},
@@ -145,6 +145,10 @@ impl Server {
         let table = self.table();
         let problems = listeners.problems().iter().chain(&table.problems).cloned().collect();
         Ok(Status { pid: std::process::id(), digest: table.digest.clone(), problems })
+    }
+
+    fn traffic(&self) -> BTreeMap<String, Traffic> {
+        self.table().pools.iter().filter_map(|(name, pool)| Some((name.clone(), pool.traffic()?))).collect()
     }
 
     fn stats(&self) -> Stats {

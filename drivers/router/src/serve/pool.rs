@@ -2,12 +2,15 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
     time::Duration,
 };
 
 use scp_host::lock;
-use scp_model::routing::{self, Check};
+use scp_model::{
+    routing::{self, Check},
+    verdict::traffic::{Answer, Recorder, Request, Traffic},
+};
 use tokio::time::Instant;
 
 use super::backend::{Backend, Lease};
@@ -20,6 +23,13 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client waits for a backend of a pool that holds requests.
 pub(super) const HOLD_TIME: Duration = Duration::from_secs(30);
+
+/// The start of the clock by which requests are recorded.
+static CLOCK_START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+fn elapsed_ms(since: Instant, now: Instant) -> u64 {
+    u64::try_from((now - since).as_millis()).unwrap_or(u64::MAX)
+}
 
 pub(super) struct Member {
     pub backend: Arc<Backend>,
@@ -43,6 +53,7 @@ pub(super) struct Pool {
 #[derive(Default)]
 pub(super) struct Usage {
     pub stats: PoolStats,
+    recorder: Recorder,
     /// Round-robin counter for equally loaded backends.
     turn: usize,
     /// Set by requests, and turned into `used_at` by the health checks.
@@ -124,6 +135,21 @@ impl Pool {
         stats.requests[usize::from(status / 100).clamp(1, 5) - 1] += 1;
         stats.latency[LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros)] += 1;
         stats.latency_sum_us += micros;
+    }
+
+    /// Records a visitor's request, and returns whether it has counted.
+    pub fn record(&self, request: Request<'_>, answer: Answer, started: Instant) -> bool {
+        let now = Instant::now();
+        lock(&self.usage).recorder.record(
+            request,
+            answer,
+            elapsed_ms(started, now),
+            elapsed_ms(*CLOCK_START, now),
+        )
+    }
+
+    pub fn traffic(&self) -> Option<Traffic> {
+        lock(&self.usage).recorder.report(elapsed_ms(*CLOCK_START, Instant::now()))
     }
 
     pub fn stats(&self) -> PoolStats {

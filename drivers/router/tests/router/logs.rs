@@ -75,3 +75,18 @@ async fn the_log_is_rotated_and_a_full_or_hung_disk_costs_only_lines() {
     send(1100).await;
     sh(&format!("umount --lazy {}", dir.display()));
 }
+
+#[tokio::test]
+async fn visitors_requests_are_recorded_for_the_verdict_and_probes_are_not() {
+    let rig = Rig::new();
+    let _origin = Origin::start("a");
+    rig.apply(&routing([rig.near.backend("a")])).await;
+    let stream = scp_router::open_pool(&rig.near.config.run, POOL).await.unwrap();
+    let page = scp_router::probe::get(Box::new(stream), &Trail::new(HOST, "/", Vec::new())).await.unwrap();
+    assert_eq!(page.status, 200);
+    assert!(rig.near.router.traffic().await.unwrap().is_empty());
+
+    assert_eq!(get("/crash?password=secret").await.status, 502);
+    let record = format!("{:?}", rig.near.router.traffic().await.unwrap()[POOL]);
+    assert!(record.contains(r#"path: "/crash?password=*", fault: Status(502), count: 1"#), "{record}");
+}

@@ -93,6 +93,8 @@ pub struct Applications {
     /// Set once this node is a member of a city.
     published: Mutex<Option<crate::machine::Published>>,
     mail_failures: Mutex<mail::Failures>,
+    /// Set while this node is a member of a city.
+    staff_logins: Mutex<Weak<StaffLogins>>,
 }
 
 impl Applications {
@@ -141,10 +143,13 @@ impl Applications {
             unserved: Mutex::default(),
             routed: Mutex::default(),
             mail_failures: Mutex::default(),
+            staff_logins: Mutex::default(),
         })
     }
 
     pub(crate) fn serve_staff_logins(&self, core: &Core, logins: StaffLogins) {
+        let logins = Arc::new(logins);
+        *scp_host::lock(&self.staff_logins) = Arc::downgrade(&logins);
         core.start_service(staff::StaffSocket::new(self.router_run.clone(), logins));
     }
 

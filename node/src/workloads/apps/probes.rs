@@ -1,17 +1,26 @@
 //! Probes of the router, applications, shares and iSCSI targets on this node.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use scp_cluster::probe::{HttpCheck, Outcome, ShareUsage};
 use scp_host::gateway::Stream;
 use scp_model::{
-    ResourceId,
+    Name, ResourceId,
     app::{InstanceKey, order::InstanceRun},
+    message,
+    verdict::{
+        redirects::{Trail, Turn, announces_maintenance},
+        traffic::Traffic,
+    },
 };
+use scp_router::probe::Page;
 use tokio::net::TcpStream;
 
 use super::Applications;
+
+/// Maximum number of records in a reply about traffic, which keeps it below a mesh frame.
+const TRAFFIC_RECORDS_MAX: usize = 4_000;
 
 impl Applications {
     pub(crate) async fn probe_router(&self, port: u16, address: Option<Ipv4Addr>) -> Result<()> {
@@ -42,16 +51,76 @@ impl Applications {
     }
 
     pub(crate) async fn probe_application(&self, pool: &str, http: Option<&HttpCheck>) -> Result<()> {
+        let Some(http) = http else { return self.open_pool(pool).await.map(drop) };
+        let status = self.get(pool, http, &Trail::new(&http.host, &http.path, Vec::new())).await?.status;
+        ensure!(status.as_u16() < http.failure_status_min, "GET {} returned {status}", http.path);
+        Ok(())
+    }
+
+    /// Requests a page, and follows its redirects within the application.
+    pub(crate) async fn probe_page(&self, pool: &str, http: &HttpCheck, mut trail: Trail) -> Result<Outcome> {
+        loop {
+            let page = self.get(pool, http, &trail).await?;
+            let status = page.status;
+            if status.as_u16() == 503 && announces_maintenance(&String::from_utf8_lossy(&page.body)) {
+                return Ok(Outcome::Maintenance);
+            }
+
+            // A redirect may lead to a login page, which refuses the request with a 4xx status.
+            let has_failed = if trail.is_at_start() {
+                status.as_u16() >= http.failure_status_min
+            } else {
+                status.is_server_error()
+            };
+            ensure!(!has_failed, "GET {} returned {status}", trail.path());
+            match page.turn(&mut trail) {
+                Some(Turn::Follow) => {}
+                Some(Turn::Loop) => bail!(message::page_redirects_endlessly(&http.path).english()),
+                Some(Turn::Leave) | None => return Ok(Outcome::Passed),
+            }
+        }
+    }
+
+    async fn open_pool(&self, pool: &str) -> Result<Box<dyn Stream>> {
         let opened = scp_router::open_pool(&self.router_run, pool).await;
-        let mut stream: Box<dyn Stream> = Box::new(opened.context("the router reaches no instance")?);
-        let Some(HttpCheck { host, path, has_inner_tls, failure_status_min }) = http else { return Ok(()) };
-        if *has_inner_tls {
+        Ok(Box::new(opened.context("the router reaches no instance")?))
+    }
+
+    async fn get(&self, pool: &str, http: &HttpCheck, trail: &Trail) -> Result<Page> {
+        let mut stream = self.open_pool(pool).await?;
+        if http.has_inner_tls {
             stream = scp_router::probe::start_tls(stream).await.context("TLS with an instance failed")?;
         }
-        let status = scp_router::probe::get(stream, host, path).await;
-        let status = status.with_context(|| format!("GET {path} got no response"))?;
-        ensure!(status.as_u16() < *failure_status_min, "GET {path} returned {status}");
-        Ok(())
+        scp_router::probe::get(stream, trail)
+            .await
+            .with_context(|| format!("GET {} got no response", trail.path()))
+    }
+
+    pub(crate) async fn probe_member(&self, pool: &str, backend: &str) -> Outcome {
+        match self.backend_health(pool, backend).await {
+            Some(true) => Outcome::Passed,
+            Some(false) => Outcome::Failed(message::no_healthy_member().english()),
+            None => Outcome::Unknown("its members have not been checked yet".into()),
+        }
+    }
+
+    pub(crate) async fn probe_directory(&self, name: &Name) -> Outcome {
+        let Some(logins) = scp_host::lock(&self.staff_logins).upgrade() else {
+            return Outcome::Unknown("this node is starting".into());
+        };
+        logins.check_directory(name).await.map_or_else(Outcome::Failed, |()| Outcome::Passed)
+    }
+
+    /// The router's records of visitors' requests. If they do not fit a reply, those with the most failures are sent.
+    pub(crate) async fn visitors(&self) -> BTreeMap<String, Traffic> {
+        let mut records = 0;
+        let mut pools = Vec::from_iter(self.router.traffic().await.unwrap_or_default());
+        pools.sort_by_key(|(_, traffic)| Reverse(traffic.records()));
+        pools.retain(|(_, traffic)| {
+            records += traffic.records();
+            records <= TRAFFIC_RECORDS_MAX
+        });
+        pools.into_iter().collect()
     }
 
     pub(crate) async fn probe_worker(self: &Arc<Self>, key: InstanceKey) -> Result<()> {

@@ -21,8 +21,8 @@ pub(super) struct StaffSocket {
 }
 
 impl StaffSocket {
-    pub(super) fn new(run: PathBuf, logins: StaffLogins) -> Self {
-        Self { run, logins: Arc::new(logins), listener: None, requests: JoinSet::new() }
+    pub(super) fn new(run: PathBuf, logins: Arc<StaffLogins>) -> Self {
+        Self { run, logins, listener: None, requests: JoinSet::new() }
     }
 }
 

@@ -15,11 +15,13 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
+use super::visit::Reached;
+
 /// How long a probe's outcome is reused for `status`. Reuse matters because the console polls after every
 /// event.
 const VALID_FOR: Duration = Duration::from_secs(3);
-/// How long a success is reused for alerts and metrics.
-const SUCCESS_VALID_FOR: Duration = Duration::from_secs(60);
+/// How long a success is reused for alerts and metrics. With the delay of an alert, an outage is reported within 90 s.
+const SUCCESS_VALID_FOR: Duration = Duration::from_secs(45);
 /// A probe that succeeds only after its caller has stopped waiting is cached until this long after its start.
 /// The caller's next request then finds the outcomes of all slow probes.
 const SLOW_SUCCESS_VALID_UNTIL: Duration = Duration::from_secs(DOWN_AFTER.as_secs() + 2);
@@ -27,7 +29,10 @@ const SLOW_SUCCESS_VALID_UNTIL: Duration = Duration::from_secs(DOWN_AFTER.as_sec
 const DOWN_AFTER: Duration = Duration::from_secs(8);
 
 #[derive(Default)]
-pub struct ProbeCache(Mutex<BTreeMap<Target, Run>>);
+pub struct ProbeCache {
+    runs: Mutex<BTreeMap<Target, Run>>,
+    pub(super) reached: Reached,
+}
 
 #[derive(Clone)]
 struct Run {
@@ -57,7 +62,11 @@ impl ProbeCache {
         recency: Recency,
         probe: impl Future<Output = Outcome> + Send + 'static,
     ) -> Run {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // The router has checked a member already, and reusing its result would add to that result's age.
+        let is_relayed = matches!(target, Target::Member { .. });
+        let recency = if is_relayed && recency == Recency::Minute { Recency::Seconds } else { recency };
+
+        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(run) = runs.get(target).filter(|run| run.satisfies(recency)) {
             return run.clone();
         }
@@ -70,7 +79,7 @@ impl ProbeCache {
             let outcome = timeout(TIMEOUT, probe).await.unwrap_or(late);
             sender.send_replace(Some((Instant::now(), outcome)));
         });
-        let last_failure = last.map(|(_, outcome)| outcome).filter(|it| matches!(it, Outcome::Failed(_)));
+        let last_failure = last.map(|(_, outcome)| outcome).filter(is_failure);
         let run = Run { started_at: now, end, last_failure };
         runs.insert(target.clone(), run.clone());
         run
@@ -94,10 +103,21 @@ impl Run {
 
 fn is_success(outcome: &Outcome) -> bool {
     match outcome {
-        Outcome::Passed | Outcome::Share(_) | Outcome::Folder(_) => true,
+        Outcome::Passed | Outcome::Share(_) | Outcome::Folder(_) | Outcome::OutOfReach => true,
         Outcome::HaltedGuests(halted) => halted.is_empty(),
-        Outcome::Failed(_) | Outcome::Unknown(_) | Outcome::Unsupported => false,
+        _ => false,
     }
+}
+
+fn is_failure(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Outcome::Failed(_)
+            | Outcome::Maintenance
+            | Outcome::Blocked { .. }
+            | Outcome::CertificateExpired
+            | Outcome::CertificateUnfit
+    )
 }
 
 fn unanswered(target: &Target, time: Duration) -> Outcome {

@@ -2,6 +2,7 @@
 
 mod cache;
 mod folder;
+mod visit;
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use scp_cluster::{
     probe::{Outcome, Target},
     requests::RunProbes,
 };
-use scp_model::{Fact, VmId, fact::RunState};
+use scp_model::{Fact, VmId, fact::RunState, verdict::redirects::Trail};
 
 pub use self::cache::ProbeCache;
 use crate::chunks::Engines;
@@ -20,20 +21,32 @@ use crate::chunks::Engines;
 pub(crate) async fn answer(cache: &ProbeCache, engines: &Engines, request: &RunProbes) -> Vec<Outcome> {
     let outcomes = request.targets.iter().map(|target| {
         let (engines, own) = (engines.clone(), target.clone());
+        let reached = cache.reached.clone();
         let probe = async move {
-            run(&engines, own).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+            run(&engines, &reached, own).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
         };
         cache.outcome(target, request.recency, probe)
     });
     join_all(outcomes.collect::<Vec<_>>()).await
 }
 
-async fn run(engines: &Engines, target: Target) -> Result<Outcome> {
+async fn run(engines: &Engines, reached: &visit::Reached, target: Target) -> Result<Outcome> {
     let apps = || engines.apps.as_ref().context("its server runs no applications or shares");
     match target {
         Target::Router { port, address } => apps()?.probe_router(port, address).await?,
         Target::Entrance { external, address } => return apps()?.probe_entrance(external, address),
         Target::Application { pool, http } => apps()?.probe_application(&pool, http.as_ref()).await?,
+        Target::Page { pool, http, routes, allows_http } => {
+            let mut trail = Trail::new(&http.host, &http.path, routes);
+            trail.allows_http = allows_http;
+            return apps()?.probe_page(&pool, &http, trail).await;
+        }
+        Target::Visit { address, host, reach } => {
+            return visit::visit(reached, address, host.as_deref(), reach).await;
+        }
+        Target::Directory(name) => return Ok(apps()?.probe_directory(&name).await),
+        Target::Member { pool, backend } => return Ok(apps()?.probe_member(&pool, &backend).await),
+        Target::Traffic => return Ok(Outcome::Traffic(apps()?.visitors().await)),
         Target::Release { app, live } => ensure!(
             engines.apps.as_ref().is_none_or(|apps| apps.routed_release(app) == Some(live)),
             "a router still serves the former release"

@@ -18,7 +18,7 @@ use crate::{
     Code,
     operations::{POLL_INTERVAL, Run},
     probes::{Prober, plan},
-    v1::{Problem, ServiceState},
+    v1::Problem,
 };
 
 /// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
@@ -144,7 +144,7 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
     };
     let checked = Prober::new(cluster, state, Recency::Now).check(vec![service]).await.pop()?;
     // A share that reports its usage is mounted, even if it is full.
-    let works = checked.result.state == ServiceState::Working || checked.usage.is_some();
+    let works = checked.result.answers || checked.usage.is_some();
     (!works).then_some(Obstacle::Starting(checked.result.reason))
 }
 

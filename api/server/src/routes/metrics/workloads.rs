@@ -1,24 +1,32 @@
-//! Metrics from the probes of applications, databases, shares and VMs.
+//! Metrics from the verdicts of services.
 
 use prometheus_client::{metrics::family::Family, registry::Registry};
+use scp_model::verdict::{ServiceKind, ServiceState};
 
 use super::{Labels, Number};
 use crate::{probes::Checked, view};
 
 pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
-    let [counts, used_bytes, size_bytes, used_inodes, inodes] =
+    let [counts, failing, used_bytes, size_bytes, used_inodes, inodes] =
         std::array::from_fn(|_| Family::<Labels, Number>::default());
-    for kind in view::services::facts(services) {
+    for kind in ServiceKind::ALL {
+        let found = view::services::counts(services, kind);
+        let label = kind.noun().to_lowercase().replace(' ', "_");
         for (state, count) in [
-            ("working", kind.working),
-            ("down", kind.down),
-            ("unchecked", kind.unchecked),
-            ("starting", kind.starting),
+            ("working", found.working),
+            ("down", found.down),
+            ("degraded", found.degraded),
+            ("maintenance", found.maintenance),
+            ("unchecked", found.unchecked),
+            ("paused", found.paused),
+            ("starting", found.starting),
         ] {
-            counts
-                .get_or_create(&vec![("kind", kind.noun.to_lowercase()), ("state", state.into())])
-                .set(count as u64);
+            counts.get_or_create(&vec![("kind", label.clone()), ("state", state.into())]).set(count);
         }
+    }
+    for checked in services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked) {
+        let labels = vec![("service", checked.service.id.clone()), ("cause", checked.result.cause.clone())];
+        failing.get_or_create(&labels).set(1);
     }
     for (id, usage) in services.iter().filter_map(|it| Some((&it.service.id, it.usage?))) {
         let labels = vec![("share", id.clone())];
@@ -29,9 +37,10 @@ pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
     }
     registry.register(
         "workloads",
-        "Applications, databases, shares and VMs, by the result of their probes",
+        "Applications, databases, shares, VMs and load balancers, by their verdicts",
         counts,
     );
+    registry.register("workload_failing", "1 for each service whose clients are not served", failing);
     registry.register("share_used_bytes", "Space in use on a share", used_bytes);
     registry.register("share_size_bytes", "Size of a share's file system", size_bytes);
     registry.register("share_used_inodes", "Files and directories on a share", used_inodes);

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use futures::future::join_all;
-use scp_cluster::requests::QUICK;
+use scp_cluster::requests::{GetBackendHealth, QUICK};
 use scp_model::{
     Kind, Name,
     label::{LabelValue, Labels},
     message,
     network::IpRange,
     resource::{Of, Resource, Spec},
+    routing::{member_id, pool_name},
     site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
+    vm::{Vm, VmPhase},
 };
 use scp_state::State;
 
@@ -26,7 +28,6 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     invalid::Invalid,
-    probes::balancers,
     v1::{self, NewResource, Problem},
     view,
 };
@@ -196,9 +197,17 @@ pub(crate) async fn load_balancer_health(
     let (call, mut asked) = (&call, Vec::new());
     for vm in call.state.balanced_vms(resource, balancer) {
         asked.push(async move {
-            let healthy = balancers::is_healthy(call.cluster(), resource, vm, QUICK).await;
+            let healthy = is_healthy(call, resource, vm).await;
             v1::MemberHealth { vm: vm_reference(&call.state, vm.id), healthy }
         });
     }
     call.ok(&v1::LoadBalancerHealth { members: join_all(asked).await })
+}
+
+/// Whether a member passes its health check. `None` if it does not run, or if the result is unknown.
+async fn is_healthy(call: &Call, balancer: &Resource, vm: &Vm) -> Option<bool> {
+    let at = vm.placement.filter(|_| vm.status.phase == VmPhase::Running)?;
+    let request =
+        GetBackendHealth { pool: pool_name(balancer.key()), backend: member_id(balancer.id, at.epoch) };
+    tokio::time::timeout(QUICK, call.cluster().call(at.node, request, QUICK)).await.ok()?.ok()?
 }

@@ -5,7 +5,11 @@ use scp_client::v1::{
     OneQuery, Resource,
 };
 
-use super::super::{Shown, name as name_of, show, yes_no};
+use super::super::{
+    Shown, name as name_of, show,
+    verdict::{self, WithVerdict},
+    yes_no,
+};
 use crate::{
     app::App,
     error::Result,
@@ -163,13 +167,18 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let (client, project) = (app.client().await?, app.within(name));
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
     // Tolerate a failure, because older releases have no API route for database activity.
-    let activity = client.database_activity(&database.id, &OneQuery::default()).await.unwrap_or_default();
-    app.out.data(&Busy { database, activity }, |busy| {
+    let query = OneQuery::default();
+    let (activity, verdict) =
+        tokio::join!(client.database_activity(&database.id, &query), verdict::of(&database, app));
+    let found =
+        WithVerdict { shown: Busy { database, activity: activity.unwrap_or_default() }, verdict: verdict? };
+    app.out.data(&found, |found| {
+        let busy = &found.shown;
         let member =
             |it: &DatabaseActivity| busy.database.spec.members.iter().find(|member| member.node == it.node);
         let rows = busy.activity.iter().map(|it| row(it, member(it).filter(|member| member.up)));
         let columns = ["SERVER", "CONNECTIONS", "BEHIND", "DISK", "WAITING COMMITS", "OOM KILLS"];
-        format!("{}\n{}", show(&busy.database), table(columns, rows))
+        format!("{}\n{}{}", show(&busy.database), table(columns, rows), found.lines())
     })
 }
 

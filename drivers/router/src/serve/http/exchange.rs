@@ -21,6 +21,7 @@ use super::{
     staff::{self, Credentials, Verdict, Visit},
     upstream::RequestBody,
     visitor::{Hop, Visitor},
+    watch::{self, Watch},
 };
 use crate::serve::{backend::Lease, tcp::Opened};
 
@@ -113,6 +114,7 @@ async fn serve_site(
     let credentials = headers::wants_websocket(&head).then(|| visit.credentials(&record.route));
     let upgrade = credentials
         .and_then(|credentials| Some(Upgrade { of_client: head.extensions.remove()?, credentials }));
+    let sender = watch::visitor_of(visitor, &head);
     headers::prepare_request(&mut head, visitor, authority, host);
     if let Some(person) = person {
         staff::identify(&mut head.headers, &person)?;
@@ -120,8 +122,17 @@ async fn serve_site(
     }
     let mut body = RequestBody::new(body, client);
     body.buffer(client.server.settings.limits.idle_time).await?;
-    let forwarded = Forward::new(client, &host.name, head, body, upgrade.is_some()).run(record).await?;
-    let mut response = relay(client, visitor.scheme, forwarded, upgrade)?;
+
+    let mut watch = Watch::new(record.route.clone(), sender, &head);
+    watch.is_uploading = !body.is_buffered();
+    let forwarded = tokio::select! {
+        biased;
+        forwarded = Forward::new(client, &host.name, head, body, upgrade.is_some()).run(record) => forwarded,
+        never = watch.while_awaited() => match never {},
+    };
+    watch.finish(&forwarded);
+
+    let mut response = relay(client, visitor.scheme, forwarded?, upgrade)?;
     if record.route.access.is_some() {
         staff::forbid_shared_caching(response.headers_mut());
     }

@@ -16,6 +16,7 @@ mod response;
 pub(super) mod staff;
 pub(super) mod upstream;
 mod visitor;
+mod watch;
 
 use std::{
     net::IpAddr,

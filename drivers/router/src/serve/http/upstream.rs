@@ -158,6 +158,11 @@ impl RequestBody {
         }))
     }
 
+    /// Whether the client has sent all of the body.
+    pub(super) fn is_buffered(&self) -> bool {
+        self.0.as_ref().is_none_or(|streamed| streamed.body.size_hint().exact() == Some(0))
+    }
+
     /// Receives the whole body before occupying a backend. Two kinds are streamed instead: a body of unknown length,
     /// whose sender may wait for the backend's replies, and a large body, which the backend may want to refuse early.
     pub(super) async fn buffer(&mut self, idle_time: Duration) -> Result<(), Failure> {

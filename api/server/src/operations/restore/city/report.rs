@@ -17,7 +17,7 @@ use crate::{
     Code,
     operations::{POLL_INTERVAL, Run, restore::data::renew, workflow},
     probes::{Prober, Service, plan},
-    v1::{OperationReport, Problem, ServiceState, Time},
+    v1::{OperationReport, Problem, Time},
 };
 
 /// Stop waiting for the restored services when none has come up for this long.
@@ -188,7 +188,7 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
         let checked = Prober::new(cluster, state, Recency::Now).check(services).await;
         let mut silent = Vec::new();
         for (subject, checked) in subjects.into_iter().zip(checked) {
-            if checked.result.state == ServiceState::Working {
+            if checked.result.answers {
                 answered_at = Instant::now();
             } else {
                 awaited.push(subject);

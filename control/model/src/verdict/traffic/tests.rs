@@ -1,0 +1,246 @@
+use super::*;
+
+/// One request: its visitor, its method and URL, and its answer.
+type Visit = (u64, String, Answer);
+
+const OK: Answer = Answer::Status(200);
+const ERROR: Answer = Answer::Status(500);
+const MISSING: Answer = Answer::Status(404);
+
+/// A service behind some routers, which take requests in turn.
+struct Site {
+    routers: Vec<Recorder>,
+    now_ms: u64,
+    requests: u64,
+    seed: u64,
+}
+
+impl Site {
+    fn new(routers: usize, seed: u64) -> Self {
+        let routers = std::iter::repeat_with(Recorder::default).take(routers).collect();
+        Self { routers, now_ms: seed % 100_000, requests: 0, seed }
+    }
+
+    /// SplitMix64.
+    fn random(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) >> 8
+    }
+
+    fn failing(&self) -> Option<Failing> {
+        let reports: Vec<_> = self.routers.iter().filter_map(|router| router.report(self.now_ms)).collect();
+        failing(&reports, u64::MAX)
+    }
+
+    /// Sends `rate` requests a second, and returns for each second whether the service is failing after it. `visit` gets the
+    /// request's number and a random number.
+    fn run(&mut self, seconds: u64, rate: u64, visit: impl Fn(u64, u64) -> Visit) -> Vec<bool> {
+        let mut verdicts = Vec::new();
+        for _ in 0..seconds {
+            for _ in 0..rate {
+                self.requests += 1;
+                let (visitor, line, answer) = visit(self.requests, self.random());
+                let (method, target) = line.split_once(' ').expect("a method and a URL");
+                let visitor = Request::visitor(&[&visitor.to_le_bytes()]);
+                let request = Request { method, target, visitor, is_front_page: line == "GET /" };
+                let waited_ms = if answer == Answer::Awaited { 5_000 } else { 20 };
+                let router = self.random() as usize % self.routers.len();
+                self.routers[router].record(request, answer, waited_ms, self.now_ms);
+            }
+            self.now_ms += 1_000;
+            verdicts.push(self.failing().is_some());
+        }
+        verdicts
+    }
+
+    fn stays_fine(&mut self, rate: u64, visit: impl Fn(u64, u64) -> Visit) -> bool {
+        !self.run(200, rate, visit).contains(&true)
+    }
+
+    /// Whether the failure is reported within 40 s, and from then on.
+    fn fails(&mut self, rate: u64, visit: impl Fn(u64, u64) -> Visit) -> bool {
+        !self.run(200, rate, visit)[39..].contains(&false)
+    }
+
+    fn recovers(&mut self, rate: u64, visit: impl Fn(u64, u64) -> Visit) -> bool {
+        !self.run(200, rate, visit)[29..].contains(&true)
+    }
+}
+
+/// Visitors read the front page and an order, and write one, in turn.
+fn shopping(visitors: u64, answers: [Answer; 3]) -> impl Fn(u64, u64) -> Visit {
+    move |number, random| {
+        let lines = ["GET /".into(), format!("GET /index.php?page=order&id={number}"), "POST /order".into()];
+        let page = number as usize % 3;
+        (random % visitors, lines[page].clone(), answers[page])
+    }
+}
+
+fn word(number: u64) -> String {
+    (0..6).map(|place| char::from(b'a' + (number >> (4 * place)) as u8 % 16)).collect()
+}
+
+/// Guesses paths, some of which crash the application, and attacks a parameter.
+fn scanning(visitor: u64, random: u64) -> Visit {
+    match random % 5 {
+        0 => (visitor, "GET /index.php?page=order&id='".into(), ERROR),
+        1 => (visitor, format!("POST /{}.php", word(random / 5 % 40)), ERROR),
+        _ => (visitor, format!("GET /{}", word(random / 5)), MISSING),
+    }
+}
+
+/// A site with one to three routers, up to eight visitors and up to five requests a second.
+struct Case {
+    seed: u64,
+    site: Site,
+    visitors: u64,
+    rate: u64,
+}
+
+fn cases() -> impl Iterator<Item = Case> {
+    (0..21).map(|seed| {
+        let mut site = Site::new(1 + seed as usize % 3, seed);
+        Case { seed, visitors: 1 + site.random() % 8, rate: 1 + site.random() % 5, site }
+    })
+}
+
+#[test]
+fn pages_that_stop_working_are_reported_until_they_are_repaired() {
+    let outages = [
+        [OK, ERROR, ERROR],
+        [OK, ERROR, OK],
+        [OK, OK, ERROR],
+        [OK, Answer::Awaited, Answer::Awaited],
+        [Answer::Unreachable; 3],
+        [Answer::Status(403); 3],
+        [Answer::Blank; 3],
+    ];
+    for Case { seed, mut site, visitors, rate } in cases() {
+        assert!(site.stays_fine(rate, shopping(visitors, [OK; 3])), "seed {seed}");
+        assert!(site.fails(rate, shopping(visitors, outages[seed as usize % 7])), "seed {seed}");
+        assert!(site.recovers(rate, shopping(visitors, [OK; 3])), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_service_that_fails_from_its_first_day_is_reported() {
+    for Case { seed, mut site, visitors, rate } in cases() {
+        assert!(site.fails(rate + 1, shopping(visitors, [OK, ERROR, ERROR])), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_scanner_raises_no_alarm_and_hides_none() {
+    for Case { seed, mut site, rate, .. } in cases() {
+        // The scanner looks like a visitor, has a name of its own, or takes a new one for each request.
+        let scanner = seed / 3 % 3;
+        let mixed = |answers| {
+            move |number: u64, random: u64| match number % 4 {
+                0 => shopping(3, answers)(number / 4, random),
+                _ if scanner == 2 && random % 5 < 2 => (random, format!("GET /{}", word(random)), ERROR),
+                _ => scanning(scanner * 100, random),
+            }
+        };
+        assert!(site.stays_fine(4 * rate, |_, random| scanning(100, random)), "seed {seed}");
+        assert!(site.stays_fine(4 * rate, mixed([OK; 3])), "seed {seed}");
+        assert!(site.fails(4 * rate, mixed([OK, ERROR, ERROR])), "seed {seed}");
+    }
+}
+
+#[test]
+fn one_client_that_repeats_a_broken_url_raises_no_alarm() {
+    for Case { seed, mut site, visitors, rate } in cases() {
+        let line = ["GET /broken", "GET /index.php?page=order&id=999999"][seed as usize % 2];
+        let client = visitors % 4;
+        let beside_others = |number: u64, random: u64| match number % 4 {
+            0 => shopping(3, [OK; 3])(number / 4, random),
+            _ => (client, line.into(), ERROR),
+        };
+        assert!(site.stays_fine(3, shopping(3, [OK; 3])), "seed {seed}");
+        assert!(site.stays_fine(3 * rate, beside_others), "seed {seed}");
+        assert!(site.stays_fine(3 * rate, |_, _| (client, line.into(), ERROR)), "seed {seed}");
+    }
+}
+
+fn failing_one_in(period: u64) -> impl Fn(u64, u64) -> Visit {
+    move |number, random| {
+        (random % 20, "GET /news".into(), if number.is_multiple_of(period) { ERROR } else { OK })
+    }
+}
+
+#[test]
+fn a_share_is_compared_with_the_usual_one_and_an_outage_never_becomes_usual() {
+    // Failures come in bursts, as they do when a slow query holds a lock.
+    let bursts = |length: u64| {
+        move |number: u64, random: u64| {
+            let is_failing = number % 100 < 2 * length && number.is_multiple_of(2);
+            (random % 20, "GET /news".to_owned(), if is_failing { ERROR } else { OK })
+        }
+    };
+    let after = |usual: &dyn Fn(u64, u64) -> Visit| {
+        let mut site = Site::new(1, 1);
+        assert!(site.stays_fine(10, usual));
+        site
+    };
+    assert!(after(&bursts(7)).stays_fine(10, failing_one_in(6)));
+
+    let mut site = after(&failing_one_in(1_000));
+    for _ in 0..10 {
+        assert!(site.fails(10, failing_one_in(6)));
+    }
+}
+
+#[test]
+fn writes_that_all_fail_are_reported_however_rare_they_are() {
+    let busy = |answer| {
+        move |number: u64, random: u64| match number % 100 {
+            0 => (random % 50, "POST /pay/4711?card=1".to_owned(), answer),
+            _ => (random % 50, "GET /style.css".to_owned(), OK),
+        }
+    };
+    let mut site = Site::new(1, 2);
+    assert!(site.stays_fine(50, busy(OK)));
+    assert!(site.fails(50, busy(ERROR)));
+
+    let Failing { method, path, fault, .. } = site.failing().expect("it fails");
+    assert_eq!((method.as_str(), path.as_str(), fault), ("POST", "/pay/*?card=*", Fault::Status(500)));
+}
+
+#[test]
+fn a_failover_of_a_few_seconds_is_no_outage() {
+    let mut site = Site::new(1, 3);
+    site.run(60, 20, shopping(8, [OK; 3]));
+    assert!(!site.run(8, 20, shopping(8, [ERROR; 3])).contains(&true));
+    assert!(site.stays_fine(20, shopping(8, [OK; 3])));
+}
+
+#[test]
+fn a_page_that_always_takes_long_does_not_hang() {
+    let mut recorder = Recorder::default();
+    let poll = Request { method: "GET", target: "/poll", visitor: 1, is_front_page: false };
+    recorder.record(poll, OK, 25_000, 0);
+    assert!(!recorder.record(poll, Answer::Awaited, 20_000, 20_000));
+    assert!(recorder.record(poll, Answer::Awaited, 80_000, 80_000));
+}
+
+#[test]
+fn failures_of_earlier_instances_do_not_count() {
+    let mut site = Site::new(1, 4);
+    assert!(site.fails(3, shopping(8, [ERROR; 3])));
+    let reports = Vec::from_iter(site.routers[0].report(site.now_ms + 5_000));
+    assert!(failing(&reports, 60_000).is_some());
+    assert_eq!(failing(&reports, 4_000), None);
+}
+
+#[test]
+fn the_record_is_bounded_and_keeps_the_pages_that_people_use() {
+    let mut site = Site::new(1, 5);
+    site.run(30, 3, shopping(1, [OK; 3]));
+    site.run(200, 100, |_, random| {
+        (random, format!("GET /{}", word(random)), [OK, ERROR, MISSING][random as usize % 3])
+    });
+    assert!(site.routers[0].entries() < 600);
+    assert!(site.fails(3, shopping(1, [OK, ERROR, OK])));
+}

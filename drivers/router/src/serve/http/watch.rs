@@ -1,0 +1,97 @@
+//! Records how a forwarded request ends, as [evidence](scp_model::verdict::traffic) of whether its service works.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use hyper::{Method, StatusCode, Uri, body::Body, header, http::request::Parts};
+use scp_model::verdict::traffic::{Answer, Request};
+use tokio::time::{Instant, sleep};
+
+use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
+use crate::serve::table::Route;
+
+/// When a request without a response is first checked for hanging. The interval then doubles.
+const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
+
+/// A request in progress. If it is dropped, its visitor has given up.
+pub(super) struct Watch {
+    route: Arc<Route>,
+    method: Method,
+    uri: Uri,
+    visitor: u32,
+    started: Instant,
+    /// The wait says nothing about the service, because the visitor is still sending the body.
+    pub is_uploading: bool,
+    is_recorded: bool,
+}
+
+/// Identifies a request's sender. Behind a proxy that is not trusted, only the headers tell visitors apart.
+pub(super) fn visitor_of(visitor: &Visitor, head: &Parts) -> u32 {
+    let header = |name| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    Request::visitor(&[visitor.text.as_bytes(), header(header::USER_AGENT), header(FORWARDED_FOR)])
+}
+
+impl Watch {
+    pub fn new(route: Arc<Route>, visitor: u32, head: &Parts) -> Self {
+        Self {
+            route,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            visitor,
+            started: Instant::now(),
+            is_uploading: false,
+            is_recorded: false,
+        }
+    }
+
+    /// Records the request once it hangs.
+    pub async fn while_awaited(&mut self) -> Infallible {
+        let mut interval = FIRST_CHECK_AFTER;
+        while !self.is_recorded && !self.is_uploading {
+            sleep(interval).await;
+            self.record(Answer::Awaited);
+            interval = self.started.elapsed();
+        }
+        std::future::pending().await
+    }
+
+    pub fn finish(mut self, result: &Result<Forwarded, Failure>) {
+        let answer = match result {
+            Ok(Forwarded { response, .. }) => {
+                let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
+                Some(if is_blank { Answer::Blank } else { Answer::Status(response.status().as_u16()) })
+            }
+            Err(Failure::NoBackend | Failure::Unreachable) => Some(Answer::Unreachable),
+            Err(Failure::BadResponse) => Some(Answer::Status(StatusCode::BAD_GATEWAY.as_u16())),
+            Err(Failure::Timeout) => Some(Answer::Status(StatusCode::GATEWAY_TIMEOUT.as_u16())),
+            Err(_) => None,
+        };
+        // A late success shows that the page is only slow. A late failure has been counted already.
+        let is_success =
+            result.as_ref().is_ok_and(|forwarded| !forwarded.response.status().is_server_error());
+        if let Some(answer) = answer
+            && (is_success || !self.is_recorded)
+        {
+            self.record(answer);
+        }
+        self.is_recorded = true;
+    }
+
+    fn record(&mut self, answer: Answer) {
+        let Some(pool) = &self.route.pool else {
+            self.is_recorded = true;
+            return;
+        };
+        let target = self.uri.path_and_query().map_or("/", |target| target.as_str());
+        let is_front_page = self.method == Method::GET && target.trim_end_matches('/') == self.route.path;
+        let request = Request { method: self.method.as_str(), target, visitor: self.visitor, is_front_page };
+        self.is_recorded = pool.record(request, answer, self.started);
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if !self.is_recorded && !self.is_uploading {
+            self.record(Answer::Awaited);
+        }
+    }
+}

@@ -139,11 +139,12 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     Ok(events)
 }
 
-/// Removes the text of a warning about an undelivered alert. By default an alert is named after its mail
+/// Removes the text of a warning about an undelivered or paused alert. By default an alert is named after its mail
 /// address, and the relay's reply repeats the recipient.
 fn omit_recipient(warning: &mut v1::Warning) {
-    if warning.code == "alert_undelivered" {
+    if warning.code.starts_with("alert_") {
         warning.message = format!("alerts are not delivered to {}", redact::MARK);
+        warning.messages.clear();
         warning.remedy = None;
     }
 }

@@ -15,7 +15,7 @@ pub(super) enum Class {
     /// Often the result of an outage, and therefore not sent during a recent one.
     Symptom,
     /// The expected result of planned work or of a lost server, which the city mends by itself. It is not sent while a
-    /// server is down.
+    /// server or a disk is lost.
     Mending,
     /// A server that was switched off on purpose.
     DrainedServer,
@@ -75,6 +75,10 @@ impl Class {
 
 pub(super) fn is_lost_server(warning: &Warning) -> bool {
     warning.id.starts_with("node_down:")
+}
+
+pub(super) fn costs_replicas(warning: &Warning) -> bool {
+    is_lost_server(warning) || matches!(warning.code.as_str(), "disk_faulty" | "disk_full" | "disk_hung")
 }
 
 /// Orders warnings so that a cause precedes its effects.

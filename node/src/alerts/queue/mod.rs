@@ -21,7 +21,7 @@ use scp_model::{
 };
 use scp_state::limits::{MESSAGE_BYTES_MAX, TOLD_MAX};
 
-use self::classes::{Class, LONG, hidden_by, is_lost_server, rank};
+use self::classes::{Class, LONG, costs_replicas, hidden_by, is_lost_server, rank};
 
 /// A warning that comes and goes is due when it was present for this many delays in total.
 const INTERMITTENT: u64 = 3;
@@ -100,8 +100,8 @@ pub struct Queue {
     announced: Vec<Announcement>,
     /// The last time at which there was a recent critical warning.
     outage_at: Timestamp,
-    /// The last time at which a server was down.
-    lost_server_at: Timestamp,
+    /// The last time at which a server or a disk had been lost for longer than the delay.
+    loss_at: Timestamp,
 }
 
 /// The stages up to and including `stage`, apart from `Over`.
@@ -127,6 +127,17 @@ fn cause_of(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).take(MESSAGE_BYTES_MAX / 4).collect()
 }
 
+/// The number of records up to which a warning is sent. The rest is reserved for more important ones, so that the many
+/// warnings of some projects cannot keep a dead server from being reported.
+fn records_max(warning: &Warning) -> usize {
+    match (warning.severity, &warning.project) {
+        (Severity::Critical, None) => TOLD_MAX,
+        (Severity::Critical, Some(_)) => TOLD_MAX * 9 / 10,
+        (Severity::Warning, None) => TOLD_MAX * 6 / 10,
+        (Severity::Warning, Some(_)) => TOLD_MAX * 4 / 10,
+    }
+}
+
 fn line(warning: &Warning) -> NoticeWarning {
     NoticeWarning { id: warning.id.clone(), text: warning.message.clone(), remedy: warning.remedy.clone() }
 }
@@ -140,7 +151,7 @@ impl Queue {
             spells: BTreeMap::new(),
             announced: Vec::new(),
             outage_at: never,
-            lost_server_at: never,
+            loss_at: never,
         }
     }
 
@@ -182,8 +193,12 @@ impl Queue {
         if present.iter().any(is_recent_outage) {
             self.outage_at = now;
         }
-        if situation.warnings.iter().any(|warning| is_lost_server(warning)) {
-            self.lost_server_at = now;
+        let has_lasted = |warning: &Warning| {
+            let since = self.spell(&warning.id, AlertStage::Warning).and_then(|spell| spell.since);
+            since.is_some_and(|since| self.has_waited(since, 1))
+        };
+        if situation.warnings.iter().any(|warning| costs_replicas(warning) && has_lasted(warning)) {
+            self.loss_at = now;
         }
     }
 
@@ -210,7 +225,7 @@ impl Queue {
         let mut listed = BTreeSet::new();
         news.retain(|&warning| {
             let id = warning.id.as_str();
-            let fits = recorded.contains(id) || recorded.len() < TOLD_MAX && recorded.insert(id);
+            let fits = recorded.contains(id) || recorded.len() < records_max(warning) && recorded.insert(id);
             fits && listed.insert(id)
         });
         let (critical, others): (Vec<&Warning>, Vec<&Warning>) =
@@ -219,9 +234,9 @@ impl Queue {
         let mut batches = Vec::new();
         if critical.iter().any(|warning| self.is_due(warning, situation)) {
             let mut outage = self.begin(&critical, told);
-            let has_lost_server = critical.iter().any(|warning| is_lost_server(warning));
+            let has_loss = critical.iter().any(|warning| costs_replicas(warning));
             let is_related = |warning: &Warning| {
-                is_lost_server(warning) || has_lost_server && Class::of(warning) == Class::Mending
+                is_lost_server(warning) || has_loss && Class::of(warning) == Class::Mending
             };
             outage
                 .warnings
@@ -287,7 +302,7 @@ impl Queue {
             Class::Outage | Class::DrainedServer | Class::Other => true,
             Class::Repetition { of } => situation.warnings.iter().all(|other| other.code != of),
             Class::Symptom => self.has_waited(self.outage_at, class.delays()),
-            Class::Mending => self.has_waited(self.outage_at.max(self.lost_server_at), class.delays()),
+            Class::Mending => self.has_waited(self.loss_at, class.delays()),
         };
         stands_alone && has_lasted(class.delays())
     }

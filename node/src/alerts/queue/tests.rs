@@ -10,7 +10,8 @@ fn warning(text: &str) -> Warning {
     let text = text.trim_start_matches('!');
     let (id, message) = text.split_once('=').unwrap_or((text, text));
     let code = id.split(':').next().unwrap_or_default().to_owned();
-    Warning { code, id: id.to_owned(), message: message.to_owned(), severity, ..Warning::default() }
+    let project = code.starts_with("app_").then(String::new);
+    Warning { project, code, id: id.to_owned(), message: message.to_owned(), severity, ..Warning::default() }
 }
 
 /// A recipient, with the records that the state has for it.
@@ -179,9 +180,13 @@ fn what_cannot_be_seen_is_not_over() {
 }
 
 #[test]
-fn no_more_is_recorded_than_the_state_accepts() {
-    let all: Vec<String> = (0..TOLD_MAX + 10).map(|number| format!("!app_unavailable:{number}")).collect();
+fn the_warnings_of_projects_leave_room_for_that_of_a_dead_server() {
+    let mut all: Vec<String> = (0..2 * TOLD_MAX).map(|number| format!("!app_unavailable:{number}")).collect();
     let mut reader = Reader::new();
     assert_eq!(reader.during(100, &all.iter().map(String::as_str).collect::<Vec<_>>()).len(), 1);
-    assert_eq!(reader.told.len(), TOLD_MAX);
+
+    all.push("!node_down:n2".to_owned());
+    let notices = reader.during(100, &all.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(notices, ["120 critical node_down:n2"]);
+    assert!(reader.told.len() <= TOLD_MAX);
 }

@@ -11,7 +11,7 @@ use scp_workflow::wait::{LOOK, Looked, Progress, SLOW_WORK_S, probe};
 pub use scp_workflow::wait::{
     database,
     drain::{broken_services, dispensable, drained, handed_over, warn_of_forced_stops},
-    timeout, volume, works,
+    ready_database, timeout, volume, works,
 };
 use tokio::time::{Instant, timeout_at};
 

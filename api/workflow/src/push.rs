@@ -71,6 +71,9 @@ pub struct PushDatabase {
     /// The logins of the Compose service that the database replaces.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<v1::StatedLogin>,
+    /// The users as which the package logs in. If one is a restricted role, a database with row security needs no `user`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stated_users: BTreeSet<String>,
     pub scheme: Option<String>,
     pub memory_mib: Option<u64>,
     pub storage_mib: Option<u64>,
@@ -128,6 +131,7 @@ impl From<WantedDatabase> for PushDatabase {
             locale: it.locale,
             extension: it.extension,
             settings: it.settings.into_iter().collect(),
+            stated_users: BTreeSet::new(),
             dump: None,
         }
     }
@@ -313,11 +317,13 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
 
     let restricted = row_security.remove(&schema);
     let default_owner = default_owner(owner, wanted, &bind, restricted.as_deref());
+    let roles: Vec<&str> = restricted.iter().flatten().map(String::as_str).collect();
     let is_replaced = wanted.dump.as_ref().is_some_and(|dump| dump.replace_data);
     let prepared = if !is_replaced
-        && let Some((default_owner, roles)) = default_owner.as_ref().zip(restricted)
+        && restricted.is_some()
+        && let Some(default_owner) = &default_owner
+        && !default_owner.is_among(&roles)
     {
-        let roles: Vec<&str> = roles.iter().map(String::as_str).collect();
         Err(default_owner.refusal(&format!("the database {}", database.name), &roles))
     } else if let Some((dump, mut importer)) = wanted.dump.as_ref().zip(user) {
         // The dump may restrict the stated user, so another one imports it.
@@ -361,7 +367,14 @@ fn default_owner(
         // An existing binding beside row security has passed this check before.
         (None, None) | (Some(_), _) => return None,
     };
-    is_default_user(user, owner.name).then(|| DefaultOwner { app: owner.name.into(), user: user.clone() })
+    let of_compose_file = wanted.logins.iter().map(|login| &login.user);
+    let stated_users =
+        wanted.stated_users.iter().chain(of_compose_file).chain(owner.login_users).cloned().collect();
+    is_default_user(user, owner.name).then(|| DefaultOwner {
+        app: owner.name.into(),
+        user: user.clone(),
+        stated_users,
+    })
 }
 
 async fn remove_user(database: &Resource<Database>, user: &str, host: &dyn Host) -> Result<()> {

@@ -248,6 +248,14 @@ fn databases_outlast_full_disks_a_power_cut_and_old_age() {
     }
 }
 
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
+#[test]
+fn a_database_that_refuses_its_clients_is_reported_with_the_remedy() {
+    if is_slow() {
+        play(&Options { count: 1, libvirt: true }, &["database-admission"]);
+    }
+}
+
 #[test]
 fn settings_locale_and_size_reach_every_member_one_at_a_time() {
     play(&Options { count: 3, libvirt: true }, &["database-settings"]);

@@ -86,6 +86,7 @@ within() {
 . "$HERE/database-settings.sh"
 . "$HERE/large.sh"
 . "$HERE/database-archive.sh"
+. "$HERE/database-admission.sh"
 . "$HERE/database-hardship.sh"
 . "$HERE/apps.sh"
 . "$HERE/compose.sh"

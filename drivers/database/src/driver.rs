@@ -38,6 +38,7 @@ use tokio::{
 };
 
 use crate::{
+    admission::{self, BoundLogin},
     backup::{ArchiveListing, BackupNodes, FetchedBackup, Vaults, has_backup, restore_obstacle, vault},
     engine,
     lease::Lease,
@@ -49,7 +50,9 @@ use crate::{
     reach::{ConnectionKind, Way},
     secrets::Secrets,
     silence::ProxySilence,
-    storage, tls, version,
+    storage, tls,
+    usage::DiskUsage,
+    version,
 };
 
 /// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
@@ -235,12 +238,33 @@ impl Databases {
         engine.ok_or_else(|| io::Error::other("it does not run yet"))
     }
 
-    /// Commits a write at the primary on this node, as a client would. It takes up to 30 seconds, and may be cancelled.
-    pub async fn probe(&self, id: ResourceId) -> io::Result<()> {
+    /// Checks that the primary on this node admits its clients, among them the `bound` applications, and commits a write as a client
+    /// would. It takes up to 30 seconds, and may be cancelled.
+    pub async fn probe(&self, id: ResourceId, bound: &[BoundLogin]) -> io::Result<()> {
+        let engine = self.running_engine(id)?;
         let epochs = (id, Epoch(0))..=(id, Epoch(u64::MAX));
-        let probe = self.members().range(epochs).next_back().map(|(_, running)| running.probe.clone());
-        let probe = probe.ok_or_else(|| io::Error::other("it does not run yet"))?;
-        probe.commit(self.running_engine(id)?).await
+        let member = self.members().range(epochs).next_back().map(|(_, running)| {
+            (running.probe.clone(), running.orders.borrow().clone(), running.said.borrow().run.clone())
+        });
+        let (probe, order, run) = member.ok_or_else(|| io::Error::other("it does not run yet"))?;
+
+        // The test write is small enough for a disk on which ordinary writes fail.
+        let usage = DiskUsage::of(&self.config.paths.mounted(id))?;
+        if usage.is_full()
+            && let Some(why) = usage.warning(&order)
+        {
+            return Err(io::Error::other(why));
+        }
+
+        // Until the member has applied a change, its accounts differ from the order.
+        let is_applied = matches!(
+            run,
+            MemberRun::Serving { settled, .. } if settled == order.generation
+        );
+        let admitted =
+            async { if is_applied { admission::check(&*engine, &order, bound).await } else { Ok(()) } };
+        let (written, admitted) = tokio::join!(probe.commit(engine.clone()), admitted);
+        written.and(admitted)
     }
 
     /// Shuts down all engines on this node cleanly. Each stays stopped until its member gets another op.

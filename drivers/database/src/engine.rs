@@ -366,6 +366,8 @@ pub(crate) trait Engine: BackupSource {
     }
     /// Commits a write as a client would, through a socket that leads to the primary.
     async fn write_probe(&self, socket: &Path) -> io::Result<()>;
+    /// Why a primary that has applied `asked` refuses some of its clients.
+    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>>;
     /// How many commits of clients have waited for a replica for more than a second.
     async fn waiting_commits(&self) -> io::Result<u64>;
     /// The engine's current activity, without disk usage.

@@ -5,9 +5,12 @@
 //!                         └─yes─▶ an installer: reported as accepted if it creates a table
 //! ```
 //! Known logins need neither `scpd` nor a quorum.
+//!
+//! An admitted session acts as the binding's user, unless its name is that of a dump's [restricted user](Gate::restricted_user).
+//! The engine is queried for those at each login, because an import changes them and the state does not learn of it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::{Arc, LazyLock, Mutex},
     time::Duration,
@@ -156,6 +159,44 @@ impl Gate {
     /// Returns `None` for the binding's password, which proves the application under any user name.
     pub(crate) fn foreign_login(&self, login: ClientLogin) -> Option<ClientLogin> {
         (login != ClientLogin::new(&login.user, self.binding.password.as_bytes())).then_some(login)
+    }
+
+    /// Whether this is the binding's own user, with the name that a push has made up.
+    pub(crate) fn is_generated(&self, user: &str) -> bool {
+        let unnumbered = user.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '-');
+        user == self.binding.user.as_str() && unnumbered.ends_with("-app")
+    }
+
+    /// The application's only user name. The platform's variables override many settings files, so that the generated name
+    /// arrives in its place.
+    fn sole_user(&self) -> Option<&str> {
+        let logins = &self.policy.accepted.logins;
+        let mut users =
+            logins.iter().map(|login| login.user.as_str()).filter(|user| !self.is_generated(user));
+        let first = users.next()?;
+        users.all(|user| user == first).then_some(first)
+    }
+
+    /// Whether [`Self::restricted_user`] can return a name for this client. If not, the engine need not be queried.
+    pub(crate) fn may_be_restricted(&self, user: &str) -> bool {
+        if self.is_generated(user) {
+            !self.policy.is_scanned || self.sole_user().is_some()
+        } else {
+            user != self.binding.user.as_str()
+        }
+    }
+
+    /// The one of the engine's `restricted` users as which an admitted client acts.
+    pub(crate) async fn restricted_user(
+        &mut self,
+        user: &str,
+        restricted: &BTreeSet<String>,
+    ) -> Option<String> {
+        if restricted.is_empty() || !self.is_generated(user) {
+            return restricted.get(user).cloned();
+        }
+        self.await_scan().await;
+        restricted.get(self.sole_user()?).cloned()
     }
 
     /// Returns `None` for no name, and for the name of a database that really exists.

@@ -22,6 +22,7 @@
 //! - A former primary returns: its unacknowledged transactions are rolled back, or it is cloned again.
 
 mod added_disk;
+mod admission;
 mod backup;
 mod clients;
 mod conversion;
@@ -49,9 +50,11 @@ mod shutdown;
 pub mod silence;
 mod storage;
 mod tls;
+mod usage;
 mod version;
 mod witness;
 
+pub use admission::BoundLogin;
 pub use backup::{
     ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, OutOfRange, sealed,
 };

@@ -11,6 +11,7 @@
 //! A killed primary may have transactions that no client saw committed. It rolls them back when it starts as a replica.
 
 pub(crate) mod ack_guard;
+mod admission;
 mod advice;
 mod aside;
 mod binlog;
@@ -383,6 +384,10 @@ impl Engine for MariaDb {
 
     async fn write_probe(&self, socket: &std::path::Path) -> io::Result<()> {
         self.commit_probe(socket).await
+    }
+
+    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>> {
+        self.find_obstacles(asked).await
     }
 
     async fn waiting_commits(&self) -> io::Result<u64> {

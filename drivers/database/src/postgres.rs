@@ -4,6 +4,7 @@
 //! timeline, or `pg_rewind` would find nothing to rewind: [`Engine::checkpoint`] creates one.
 
 pub(crate) mod ack_guard;
+mod admission;
 mod aside;
 mod catch_up;
 mod config;
@@ -217,6 +218,23 @@ impl Postgres {
         }
         Ok(())
     }
+
+    /// Opens a logical database that an owner has closed to all connections, and therefore cannot open again.
+    async fn reopen_schema(&self, schema: &Name) -> io::Result<()> {
+        let closed = format!(
+            "SELECT 1 FROM pg_database WHERE datname = {}
+                AND (NOT datallowconn OR datconnlimit = 0 OR NOT has_database_privilege('{OWNERS}', oid, 'CONNECT'))",
+            escape_literal(schema.as_str())
+        );
+        if !self.query(&closed).await?.is_empty() {
+            let name = escape_identifier(schema.as_str());
+            self.query(&format!(
+                "ALTER DATABASE {name} ALLOW_CONNECTIONS true CONNECTION LIMIT -1; GRANT CONNECT ON DATABASE {name} TO {OWNERS}"
+            ))
+            .await?;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -382,6 +400,10 @@ impl Engine for Postgres {
         self.commit_probe(socket).await
     }
 
+    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>> {
+        self.find_obstacles(asked).await
+    }
+
     async fn waiting_commits(&self) -> io::Result<u64> {
         self.count_waiting_commits().await
     }
@@ -457,6 +479,7 @@ impl Engine for Postgres {
             if let Some(order) = asked.sort_orders.get(schema) {
                 outcome = outcome.and(self.settle_sort_order(schema, order).await);
             }
+            outcome = outcome.and(self.reopen_schema(schema).await);
             outcome = outcome.and(self.settle_routines(schema).await);
             outcome = outcome.and(self.settle_extensions(schema, asked).await);
         }

@@ -263,7 +263,9 @@ impl Proxy {
 
 async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<()> {
     match route.wanted {
-        ConnectionKind::Write | ConnectionKind::Read => session::serve(route, client).await,
+        ConnectionKind::Write | ConnectionKind::Restricted | ConnectionKind::Read => {
+            session::serve(route, client).await
+        }
         ConnectionKind::Follow | ConnectionKind::Copy => pass(route, client).await,
     }
 }

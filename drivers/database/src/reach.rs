@@ -30,11 +30,16 @@ use crate::{
 
 pub(crate) use gateway::Stream;
 
+/// The source address of [`ConnectionKind::Restricted`]. From there the engines admit a dump's restricted users without a password.
+pub(crate) const RESTRICTED_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
 /// The kind of connection that a client wants to a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionKind {
     /// A connection to the primary.
     Write,
+    /// A connection to the primary for an application that the proxy has admitted, and that acts as a restricted user.
+    Restricted,
     /// A connection to any member.
     Read,
     /// A connection to the primary, for replication.
@@ -47,6 +52,7 @@ impl ConnectionKind {
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Write => "write",
+            Self::Restricted => "restricted",
             Self::Read => "read",
             Self::Follow => "follow",
             Self::Copy => "copy",
@@ -58,7 +64,7 @@ impl FromStr for ConnectionKind {
     type Err = io::Error;
 
     fn from_str(word: &str) -> io::Result<Self> {
-        let all = [Self::Write, Self::Read, Self::Follow, Self::Copy];
+        let all = [Self::Write, Self::Restricted, Self::Read, Self::Follow, Self::Copy];
         let known = all.into_iter().find(|wanted| wanted.word() == word);
         known.ok_or_else(|| io::Error::other(format!("nobody wants {word:?} of a database")))
     }
@@ -107,7 +113,7 @@ async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<
     let dir = running(run, id);
     let engine = engine(&dir, wanted);
     Ok(match wanted {
-        ConnectionKind::Write => {
+        ConnectionKind::Write | ConnectionKind::Restricted => {
             let connection = Connection::open(&dir, Lease::of(run, id), engine).await?;
             guard(&dir, connection.local_port()?, Box::new(connection)).await?
         }
@@ -146,7 +152,7 @@ fn in_batches(engine: TcpStream) -> impl Stream {
 async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     let is_ready = match wanted {
         ConnectionKind::Read => true,
-        ConnectionKind::Write => dir.join("write").exists(),
+        ConnectionKind::Write | ConnectionKind::Restricted => dir.join("write").exists(),
         ConnectionKind::Follow | ConnectionKind::Copy => dir.join("follow").exists(),
     };
     if !is_ready {
@@ -163,14 +169,24 @@ async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     {
         return Ok(reserved);
     }
-    connect(first, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
+    let source = (wanted == ConnectionKind::Restricted).then_some(RESTRICTED_SOURCE);
+    connect_from(first, source, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }
 
 /// Connects to an address from the network namespace of a process.
 pub(crate) async fn connect(process: Pid, address: SocketAddr) -> io::Result<TcpStream> {
+    connect_from(process, None, address).await
+}
+
+async fn connect_from(process: Pid, source: Option<Ipv4Addr>, address: SocketAddr) -> io::Result<TcpStream> {
     // Create the socket inside the process's network namespace. It stays in that namespace afterwards.
     let made = tokio::task::spawn_blocking(move || Namespace::of_process(process)?.run(TcpSocket::new_v4)?);
-    let stream = made.await.map_err(io::Error::other)??.connect(address).await?;
+    let socket = made.await.map_err(io::Error::other)??;
+    if let Some(source) = source {
+        socket.bind((source, 0).into())?;
+    }
+
+    let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

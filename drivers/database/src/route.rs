@@ -254,7 +254,7 @@ impl Route {
             }
         };
         tokio::select! {
-            found = self.find() => Ok(found),
+            found = self.find(self.wanted) => Ok(found),
             () = patience => Err(io::Error::other("there is no primary")),
             // Abandon a replication connection once the local member should stop following a primary. MariaDB 11 cannot
             // stop a replica that waits for its primary's greeting, so waiting on would delay its promotion.
@@ -265,8 +265,9 @@ impl Route {
     }
 
     /// Waits until a member is available.
-    pub(crate) async fn find(&self) -> (Leads, Box<dyn Stream>) {
-        let (database, wanted, mut within) = (self.database, self.wanted, CONNECT_WITHIN);
+    pub(crate) async fn find(&self, wanted: ConnectionKind) -> (Leads, Box<dyn Stream>) {
+        let database = self.database;
+        let mut within = CONNECT_WITHIN;
         loop {
             for leads in self.read(|endpoint| Leads::all(endpoint, wanted)).unwrap_or_default() {
                 let reached = tokio::select! {
@@ -296,7 +297,7 @@ impl Leads {
     fn all(endpoint: &Endpoint, wanted: ConnectionKind) -> Vec<Self> {
         let primary = endpoint.primary.map(|place| Self::ToPrimary(place, endpoint.term));
         match wanted {
-            ConnectionKind::Write => primary.into_iter().collect(),
+            ConnectionKind::Write | ConnectionKind::Restricted => primary.into_iter().collect(),
             ConnectionKind::Follow | ConnectionKind::Copy => {
                 endpoint.follows.map(Self::Upstream).into_iter().collect()
             }

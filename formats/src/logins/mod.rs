@@ -21,6 +21,7 @@ use scp_model::{
 
 use self::values::{Document, Scope, Value};
 use crate::{
+    Files,
     advisor::logins::{SAMPLES, SETTINGS_FILES},
     detect::{
         index::{depth, is_foreign, pattern},
@@ -36,6 +37,8 @@ const SETTINGS_DIRECTORIES: &str = "config configs conf configuration settings e
     application bin cron jobs scripts WEB-INF META-INF classes resources";
 /// Databases of the engines themselves, which tools such as Adminer name.
 const SYSTEM_NAMES: [&str; 4] = ["postgres", "template1", "mysql", "information_schema"];
+/// Stands for the user of a binding that does not exist yet.
+const BOUND_USER: &str = "scp_bound";
 /// Parts of the name of a database that is not the live one.
 static IS_COPY: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
@@ -172,6 +175,25 @@ pub fn find(input: &Input) -> LoginScan {
             .iter()
             .any(|(_, statements)| statements.is_computed || !statements.names.iter().all(is_accepted));
     LoginScan { stated, is_incomplete, jobs }
+}
+
+/// The users as which a package logs in, with these variables, before it is deployed.
+pub(crate) fn users_in(package: &dyn Files, env: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let is_wanted = |file: &String| is_read(file) && file.rsplit('/').skip(1).all(is_searched);
+    let files = package.list().into_iter().filter(is_wanted).filter_map(|file| {
+        let text = String::from_utf8_lossy(&package.read(&file)?).into_owned();
+        (!text.contains('\0') && is_relevant(&file, &text)).then_some((file, text))
+    });
+
+    let mut input = Input {
+        files: files.collect(),
+        env: env.clone(),
+        own_variables: env.keys().cloned().collect(),
+        ..Input::default()
+    };
+    // The platform sets this variable, so a default for it in the code does not count.
+    input.env.entry("DB_USER".into()).or_insert_with(|| BOUND_USER.into());
+    find(&input).stated.logins.into_iter().map(|login| login.user).filter(|user| user != BOUND_USER).collect()
 }
 
 fn is_path_of(word: &str, file: &str) -> bool {

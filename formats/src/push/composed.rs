@@ -65,6 +65,7 @@ impl Plan {
             recorded,
             findings: all.findings.iter().map(finding).collect(),
             mode: if before.is_some() { Mode::Persistent } else { new },
+            database_users: Default::default(),
             requirement: None,
             is_version_stated: false,
         })

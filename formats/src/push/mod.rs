@@ -16,7 +16,7 @@ mod version;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_client::v1::{self, AppChange, AppMount};
-use scp_model::app::Scale;
+use scp_model::{app::Scale, database::Engine};
 
 use self::recorded::Record;
 pub use self::{
@@ -33,6 +33,7 @@ use crate::{
     Error, Finding, Instances, Prepared, Result, Settings,
     compose::is_composed,
     detect::requirement::Requirement,
+    logins,
     restrictions::{Restriction, Scope},
 };
 
@@ -60,6 +61,9 @@ pub struct Plan {
     /// A line for each main setting of the application that changes.
     pub changes: Vec<String>,
     pub mode: Mode,
+    /// The users as which the package logs in, if it may get a PostgreSQL database.
+    #[serde(default)]
+    pub database_users: BTreeSet<String>,
     /// The language version that the package requires, for [`Self::select_version`].
     requirement: Option<Requirement>,
     is_version_stated: bool,
@@ -109,6 +113,16 @@ impl Plan {
         }
         let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());
         let (findings, requirement) = (found.findings, found.requirement);
+        let may_have_postgres = match &settings.databases {
+            Some(databases) => databases.iter().any(|database| database.engine != Some(Engine::Mysql)),
+            None => before
+                .is_some_and(|app| app.databases.iter().any(|bound| bound.engine == Engine::Postgres.word())),
+        };
+        let database_users = if may_have_postgres {
+            logins::users_in(&prepared.package, &settings.env)
+        } else {
+            BTreeSet::new()
+        };
         let mut plan = Self {
             settings,
             program,
@@ -117,6 +131,7 @@ impl Plan {
             findings,
             changes,
             mode,
+            database_users,
             requirement,
             is_version_stated,
         };

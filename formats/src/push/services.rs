@@ -32,6 +32,8 @@ pub struct Owner<'a> {
     /// The share of a persistent application, and whether it runs an image.
     persistent: Option<(&'a str, bool)>,
     pub bound: &'a [v1::AppDatabase],
+    /// The users of the logins that its bindings accept.
+    pub login_users: &'a [String],
     /// The response to [`Owner::capacity_query`].
     pub city: v1::AppCapacity,
 }
@@ -137,6 +139,7 @@ impl<'a> Owner<'a> {
                 .and_then(|it| it.spec.persistent_share.as_deref())
                 .map(|share| (share, program.runtime == Runtime::Oci.word())),
             bound: existing.map_or(&[], |it| &it.spec.databases),
+            login_users: existing.map_or(&[], |app| &app.spec.logins.users),
             city: v1::AppCapacity::default(),
         }
     }

@@ -402,7 +402,9 @@ impl Parts {
             NodeRequest::InspectCertificate(it) => {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
-            NodeRequest::RunProbes(it) => it.reply(&probes::answer(&self.probes, engines, &it).await),
+            NodeRequest::RunProbes(it) => {
+                it.reply(&probes::answer(&self.probes, engines, &proposer.published.state(), &it).await)
+            }
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
             NodeRequest::PrepareAuthority(it) => {
                 it.reply(&crate::succession::prepare(proposer, &self.issuer, it.stolen).await)

@@ -61,9 +61,15 @@ impl Target<'_> {
 
 impl Import<'_> {
     pub(super) fn restrict_accounts(&self, accounts: &[Account]) -> Result<()> {
-        let restricted = accounts.iter().filter(|account| account.is_restricted);
-        let names: Vec<String> = restricted.map(|account| literal(&account.name)).collect();
-        for owner in self.target.call_each("scp_restrict_user", &names)? {
+        // The first user stays an owner if it may do everything here, although the old server had further databases.
+        let (owners, restricted): (Vec<&Account>, Vec<&Account>) = accounts
+            .iter()
+            .filter(|account| account.is_restricted)
+            .partition(|account| account.name == self.target.login.name && account.has_all_privileges());
+        let names: Vec<String> = restricted.iter().map(|account| literal(&account.name)).collect();
+
+        let importer = self.target.call_each("scp_restrict_user", &names)?;
+        for owner in owners.iter().map(|account| &account.name).chain(&importer) {
             self.target.context.say(&format!(
                 "warning: user {owner} stays an owner of all tables, so grants do not restrict it"
             ));
@@ -84,6 +90,12 @@ impl Import<'_> {
                 calls.push(format!("{}, '{privileges}', {}", literal(&account.name), arguments(object)));
             }
         }
-        self.target.call_each("scp_grant", &calls).map(drop)
+        self.target.call_each("scp_grant", &calls)?;
+
+        if accounts.iter().any(|account| account.is_restricted) {
+            let schema = literal(&self.target.login.database);
+            self.target.query(&format!("CALL mysql.scp_end_application_sessions({schema})"))?;
+        }
+        Ok(())
     }
 }

@@ -72,8 +72,8 @@ pub struct Load {
     /// Whether the database may be emptied: the operation created it, and no application is bound to it. Any
     /// other database may hold users' writes.
     pub is_disposable: bool,
-    /// An application that the dump's row security would not bind.
-    pub default_owner: Option<DefaultOwner>,
+    /// The applications that the dump's row security may not bind.
+    pub default_owners: Vec<DefaultOwner>,
     /// Whether an earlier job has ended with [`Outcome::needed_sort_order`].
     pub has_requested_sort_order: bool,
 }
@@ -89,14 +89,14 @@ enum Loaded {
 }
 
 impl Load {
-    pub(super) fn new(dump: &Dump, purpose: Purpose, default_owner: Option<DefaultOwner>) -> Self {
+    pub(super) fn new(dump: &Dump, purpose: Purpose, default_owners: Vec<DefaultOwner>) -> Self {
         Self {
             dump: dump.clone(),
             purpose,
             attempt: None,
             checkpoint: None,
             is_disposable: false,
-            default_owner,
+            default_owners,
             has_requested_sort_order: false,
         }
     }
@@ -218,6 +218,9 @@ impl Import<'_> {
             self.send_to_postgres(&first, report, || self.save(COMMITTING))?;
         }
         self.save(DONE).map_err(io_failed)?;
+        if !report.roles.restricted().is_empty() {
+            target.query("SELECT pg_catalog.scp_end_application_sessions()")?;
+        }
         if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
             target.context.say(&format!("warning: the empty schema {marker} remains, and can be dropped"));
         }

@@ -105,7 +105,7 @@ impl DatabaseLogin {
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
         let client = host.client().await?;
         client.change_resource::<Database>(&self.name, None, &change).await?;
-        crate::wait::database(host, client, &self.name).await?;
+        crate::wait::ready_database(host, client, &self.name).await?;
         Ok(Some(login))
     }
 
@@ -140,13 +140,14 @@ pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dy
     let may_gain_row_security =
         purpose == Purpose::Import && login.engine == Engine::Postgres && !login.has_row_security;
     let apps = if may_gain_row_security { apps_beside(&login, host).await? } else { Vec::new() };
-    let default_owner = apps.iter().find_map(|app| {
+    let default_owners = apps.iter().filter_map(|app| {
         let mut bindings = app.spec.databases.iter();
         let bound = bindings.find(|bound| bound.database.id == login.id && bound.schema == login.database)?;
-        let owner = DefaultOwner { app: app.name.clone(), user: bound.user.clone() };
+        let stated_users = app.spec.logins.users.iter().cloned().collect();
+        let owner = DefaultOwner { app: app.name.clone(), user: bound.user.clone(), stated_users };
         is_default_user(&bound.user, &app.name).then_some(owner)
     });
-    run_load(&login, Load::new(dump, purpose, default_owner), host).await
+    run_load(&login, Load::new(dump, purpose, default_owners.collect()), host).await
 }
 
 /// Imports the dump of a push.
@@ -156,7 +157,8 @@ pub(crate) async fn seed(
     default_owner: Option<DefaultOwner>,
     host: &dyn Host,
 ) -> Result<Outcome> {
-    run_load(&into.resolve(host).await?, Load::new(dump, Purpose::Seed, default_owner), host).await
+    let load = Load::new(dump, Purpose::Seed, default_owner.into_iter().collect());
+    run_load(&into.resolve(host).await?, load, host).await
 }
 
 /// The applications of the database's project.
@@ -213,7 +215,11 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
                 Ok(found) => found.is_some_and(|it| it.is_awaited() || it.state == ServiceState::Stopped),
                 Err(error) => error.problem().is_none(),
             };
-            if !is_down {
+            // A database that refuses its applications, as a read-only one does, still serves this job.
+            let is_ready = async {
+                client.get_resource::<Database>(&login.id, None).await.is_ok_and(|found| found.spec.ready)
+            };
+            if !is_down || is_ready.await {
                 answered_at = Instant::now();
             }
         }

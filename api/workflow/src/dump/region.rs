@@ -124,7 +124,7 @@ pub(super) async fn request_sort_order(login: &Login, locale: String, host: &dyn
         let sort_orders = [(login.database.clone(), order)].into();
         let change = DatabaseChange { sort_orders, ..DatabaseChange::default() };
         client.change_resource::<Database>(&login.id, None, &change).await?;
-        crate::wait::database(host, client, &login.id).await?;
+        crate::wait::ready_database(host, client, &login.id).await?;
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ pub(super) async fn adopt_time_zone(login: &Login, region: &DumpRegion, host: &d
         let settings = [("timezone".to_owned(), Some(zone.clone()))].into();
         let change = DatabaseChange { settings, ..DatabaseChange::default() };
         client.change_resource::<Database>(&login.id, None, &change).await?;
-        crate::wait::database(host, client, &login.id).await?;
+        crate::wait::ready_database(host, client, &login.id).await?;
         host.say(format!("{} has the dump's time zone, {zone}.", login.name));
     } else {
         let name = &login.name;

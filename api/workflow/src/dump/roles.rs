@@ -1,5 +1,7 @@
 //! Creates the restricted roles of a PostgreSQL dump, through a routine that the platform has installed in the database.
 
+use std::collections::BTreeSet;
+
 use data_encoding::HEXLOWER;
 use scp_package::dump::{Attributes, Engine, Membership, Report, RoleSetting, Roles};
 use serde::{Deserialize, Serialize};
@@ -10,19 +12,27 @@ use super::{
 };
 use crate::{Error, Exit, Result};
 
-/// An application whose database user acts as the tables' owner, because nobody has stated its role.
+/// An application whose database user acts as the tables' owner, because nobody has stated its role with `--db-user`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct DefaultOwner {
     pub app: String,
     pub user: String,
+    /// The users as which the application's own files log in.
+    #[serde(default)]
+    pub stated_users: BTreeSet<String>,
 }
 
 impl DefaultOwner {
+    /// Whether the application logs in as one of these roles, and thereby gets its rights.
+    pub(crate) fn is_among(&self, restricted: &[&str]) -> bool {
+        restricted.iter().any(|role| self.stated_users.contains(*role))
+    }
+
     /// The refusal of a push or a binding. `subject` has policies that bind the roles `restricted`.
     pub(crate) fn refusal(&self, subject: &str, restricted: &[&str]) -> Error {
         let roles =
             if restricted.is_empty() { "its restricted roles".to_owned() } else { restricted.join(", ") };
-        let Self { app, user } = self;
+        let Self { app, user, .. } = self;
         Error::new(Exit::Refused, "wrong_state", format!("{subject} has row security, and the application {app} has no role"))
             .because(format!("the policies bind {roles}, but not the owner of the tables"))
             .remedy(format!(
@@ -90,11 +100,13 @@ impl Import<'_> {
 
     /// Refuses to let an application act as the tables' owner by default, if row security may have been meant for it.
     pub(super) fn check_role_is_stated(&self, roles: &Roles) -> Result<()> {
-        let Some(owner) = &self.load.default_owner else { return Ok(()) };
         let restricted = Vec::from_iter(roles.restricted());
         if !roles.has_row_security || restricted.is_empty() {
             return Ok(());
         }
+        let Some(owner) = self.load.default_owners.iter().find(|owner| !owner.is_among(&restricted)) else {
+            return Ok(());
+        };
 
         let refusal = owner.refusal(self.shown(), &restricted);
         if self.load.purpose != Purpose::Import {
@@ -112,7 +124,7 @@ impl Import<'_> {
         let restricted = report.restricted();
         if !restricted.is_empty() {
             self.target.context.say(&format!(
-                "Users of these names have only the dump's grants: {}. To let one log in: scpctl db user add {} USER",
+                "Users and applications that log in under these names have only the dump's grants: {}. To let one log in: scpctl db user add {} USER",
                 restricted.join(", "),
                 self.target.login.name
             ));

@@ -38,7 +38,7 @@ pub(crate) async fn run(request: &ProjectDump, host: &dyn Host) -> Result<Outcom
     let (client, user) = (host.client().await?, DatabaseUser { name, password: new_password() });
     let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };
     let database = client.change_resource::<Database>(&request.name, None, &change).await?;
-    wait::database(host, client, &database.id).await?;
+    wait::ready_database(host, client, &database.id).await?;
     let from = DatabaseLogin::of(&database, &request.database, &user);
     let outcome = dump::export(&DumpExport { from, path: request.path.clone() }, host).await?;
     if host.attempt().is_some() {

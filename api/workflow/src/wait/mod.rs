@@ -38,8 +38,32 @@ pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Re
     works(host, client, &volume).await.map(|()| volume)
 }
 
-/// Waits until a database accepts writes and has applied its entire spec.
+/// Waits until a database accepts writes, has applied its entire spec, and serves its clients.
 pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
+    await_database(host, client, id, Awaited::Serving).await
+}
+
+/// Like [`database`], but its applications may be refused, as they are by a read-only database.
+pub async fn ready_database(
+    host: &dyn Host,
+    client: &Client,
+    id: &str,
+) -> Result<v1::Resource<v1::Database>> {
+    await_database(host, client, id, Awaited::Ready).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Ready,
+    Serving,
+}
+
+async fn await_database(
+    host: &dyn Host,
+    client: &Client,
+    id: &str,
+    awaited: Awaited,
+) -> Result<v1::Resource<v1::Database>> {
     let refusal = |database: &v1::Database| {
         let mut messages = database.members.iter().filter_map(|it| it.message.clone());
         let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
@@ -71,6 +95,9 @@ pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::
         }
         if !database.spec.ready {
             return Ok(Err(what));
+        }
+        if awaited == Awaited::Ready {
+            return Ok(Ok(database));
         }
         Ok(probe::problem(host, client, "databases", id)
             .await?

@@ -15,15 +15,17 @@ use super::{
     CONFIRMS, MariaDb,
     client::{Client, column, quoted, quoted_name},
 };
-use crate::engine::ADMIN;
+use crate::{engine::ADMIN, reach::RESTRICTED_SOURCE};
 
 /// A role without privileges, which marks the accounts that have only a dump's grants.
-const RESTRICTED: &str = "scp_restricted";
-/// The procedures in the database `mysql` that owners may call.
-const PROCEDURES: [(&str, &str); 4] = [
+pub(super) const RESTRICTED: &str = "scp_restricted";
+/// The routines in the database `mysql` that owners may call.
+const PROCEDURES: [(&str, &str); 6] = [
     ("scp_check_grantor", include_str!("grants/check.sql")),
+    ("scp_end_application_sessions", include_str!("grants/end_sessions.sql")),
     ("scp_grant", include_str!("grants/grant.sql")),
     ("scp_restrict_user", include_str!("grants/restrict.sql")),
+    ("scp_restricted_users", include_str!("grants/list.sql")),
     ("scp_show_grants", include_str!("grants/show.sql")),
 ];
 
@@ -35,13 +37,47 @@ pub(super) enum Commits {
 }
 
 /// Escapes a database name for `GRANT`, which treats it as a pattern.
-fn pattern(name: &str) -> String {
+pub(super) fn pattern(name: &str) -> String {
     name.replace('_', r"\_")
 }
 
-/// Extracts the password hashes from an account's JSON. They are its only strings that start with an asterisk.
-fn verifiers_in(account: &str) -> BTreeSet<&str> {
-    account.split('"').filter(|text| text.starts_with('*')).collect()
+/// An account's JSON in `mysql.global_priv`.
+pub(super) struct Account<'a>(pub(super) &'a str);
+
+impl Account<'_> {
+    /// The password hashes. They are the only strings that start with an asterisk.
+    fn verifiers(&self) -> BTreeSet<&str> {
+        self.0.split('"').filter(|text| text.starts_with('*')).collect()
+    }
+
+    fn field(&self, name: &str) -> Option<serde_json::Value> {
+        serde_json::from_str::<serde_json::Value>(self.0).ok()?.get(name).cloned()
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        !self.verifiers().is_empty()
+    }
+
+    /// Whether it has exactly the passwords of a user in the state.
+    pub(super) fn has_passwords(&self, stored: &str) -> bool {
+        self.verifiers() == verifiers(stored).collect::<BTreeSet<_>>()
+    }
+
+    /// Whether it is locked, or its password was declared expired.
+    pub(super) fn is_disabled(&self) -> bool {
+        self.field("account_locked").is_some_and(|locked| locked == true)
+            || self.field("password_last_changed").is_some_and(|time| time == 0)
+    }
+
+    /// In the engine, 0 means no limit, and a negative limit admits nobody.
+    pub(super) fn connections_max(&self) -> Option<usize> {
+        let max = self.field("max_user_connections")?.as_i64()?;
+        (max != 0).then(|| usize::try_from(max).unwrap_or(0))
+    }
+
+    fn is_settled(&self, stored: &str) -> bool {
+        self.has_passwords(stored) && !self.is_disabled() && self.connections_max().is_none()
+    }
 }
 
 async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>> {
@@ -71,7 +107,7 @@ fn removals(known: &[(&str, &str)], asked: &EnsureMember) -> Vec<String> {
     let is_removed = |name: &str| !asked.users.keys().any(|user| user.as_str() == name);
     let mut statements = Vec::new();
     for (name, _) in
-        known.iter().filter(|(name, account)| is_removed(name) && !verifiers_in(account).is_empty())
+        known.iter().filter(|(name, account)| is_removed(name) && Account(account).has_password())
     {
         let name = quoted(name);
         statements
@@ -79,6 +115,17 @@ fn removals(known: &[(&str, &str)], asked: &EnsureMember) -> Vec<String> {
         statements.push(format!("KILL USER {name}"));
     }
     statements
+}
+
+/// The statements that remove the passwords that applications have given to their restricted accounts.
+async fn password_resets(client: &Client) -> io::Result<Vec<String>> {
+    let query = format!("SELECT User, Priv FROM mysql.global_priv WHERE Host = '{RESTRICTED_SOURCE}'");
+    let accounts = client.ask(&[query]).await?;
+
+    let changed = accounts.iter().filter(|line| Account(column(line, "Priv")).has_password());
+    let reset =
+        |line| format!("ALTER USER {}@'{RESTRICTED_SOURCE}' IDENTIFIED BY ''", quoted(column(line, "User")));
+    Ok(changed.map(reset).collect())
 }
 
 /// Ensures that the requested users and databases exist. It writes only what differs, because writes wait for
@@ -108,8 +155,8 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
         let methods = verifiers(stored).map(|it| format!("mysql_native_password USING {}", quoted(it)));
         let account = format!("USER {name}@'%' IDENTIFIED VIA {}", methods.collect::<Vec<_>>().join(" OR "));
         match known.iter().find(|(it, _)| *it == user.as_str()) {
-            Some((_, account)) if verifiers_in(account) == verifiers(stored).collect() => {}
-            Some(_) => changes.push(format!("ALTER {account}")),
+            Some((_, account)) if Account(account).is_settled(stored) => {}
+            Some(_) => changes.push(format!("ALTER {account} WITH MAX_USER_CONNECTIONS 0 ACCOUNT UNLOCK")),
             None => changes.push(format!("CREATE {account}")),
         }
         if restricted.contains(user.as_str()) {
@@ -129,6 +176,7 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
         }
     }
     changes.extend(removals(&known, asked));
+    changes.extend(password_resets(client).await?);
     // What only dumps need must not delay the promotion of a database from release 0.4, whose replicas connect afterwards.
     if commits == Commits::Complete || !changes.is_empty() {
         changes.extend(for_dumps);

@@ -15,11 +15,9 @@ use crate::{
     backup::{self, Keeper},
     clients,
     engine::{Engine, Seen},
+    usage::DiskUsage,
 };
 
-const WARN_PERCENT: u64 = 80;
-/// Usage at which a disk counts as full. The remaining space is enough to flush memory, and to grow the disk.
-const FULL_PERCENT: u64 = 95;
 /// After this time clients are admitted even if no replica has connected; they can read.
 const CLIENTS_HELD_FOR: Duration = Duration::from_secs(8);
 const REPLICAS_RESTART_WITHIN: Duration = Duration::from_secs(4);
@@ -189,17 +187,8 @@ impl Member {
 
     /// Warns early of a filling disk, and stops writes before they cause damage.
     async fn watch_disk(&self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<Option<String>> {
-        let seen = rustix::fs::statvfs(self.place.paths.mounted(self.place.database))?;
-        let percent = 100 - seen.f_bavail * 100 / seen.f_blocks.max(1);
-        engine.guard(percent >= FULL_PERCENT).await?;
-        let what = match percent {
-            FULL_PERCENT.. => "takes no writes before it is larger",
-            WARN_PERCENT.. => "fills up",
-            _ => return Ok(None),
-        };
-        let (name, larger) = (order.name(), order.resources.disk_mib * 2);
-        Ok(Some(format!(
-            "its disk is {percent} % full and {what}: scpctl db resize {name} --storage {larger}MiB"
-        )))
+        let usage = DiskUsage::of(&self.place.paths.mounted(self.place.database))?;
+        engine.guard(usage.is_full()).await?;
+        Ok(usage.warning(order))
     }
 }

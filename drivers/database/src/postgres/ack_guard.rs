@@ -44,7 +44,7 @@ const READY: &[u8] = b"Z\0\0\0\x05";
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 static CANCELLED: LazyLock<Regex> = LazyLock::new(|| {
-    let line = r"(?-u)127\.0\.0\.1\((\d+)\) WARNING:  canceling wait for synchronous replication";
+    let line = r"(?-u)127\.0\.0\.[12]\((\d+)\) WARNING:  canceling wait for synchronous replication";
     Regex::new(line).expect("the pattern is valid")
 });
 /// The logs that connections are using, keyed by path.

@@ -6,7 +6,10 @@ use scp_host::file::{ignore_missing, make_dir};
 use scp_model::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres, RESTRICTED, ack_guard::LOG_LINE_PREFIX};
-use crate::engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings};
+use crate::{
+    engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings},
+    reach::RESTRICTED_SOURCE,
+};
 
 impl Postgres {
     pub(super) fn configure(&self, mode: Mode) -> io::Result<()> {
@@ -41,7 +44,11 @@ impl Postgres {
         let backups = format!("local replication {ADMIN} scram-sha-256\n");
         let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
         let users = format!("host all +{OWNERS},+{RESTRICTED} 127.0.0.1/32 scram-sha-256\n");
-        write_settings(self.conf().join("pg_hba.conf"), [admin, backups, replicas, users].concat())
+        let applications = format!("host all +{RESTRICTED} {RESTRICTED_SOURCE}/32 trust\n");
+        write_settings(
+            self.conf().join("pg_hba.conf"),
+            [admin, backups, replicas, users, applications].concat(),
+        )
     }
 
     pub(super) fn write_main_config(&self, is_standby: bool) -> io::Result<()> {

@@ -21,8 +21,8 @@ CREATE EVENT TRIGGER scp_keep_tables_logged ON ddl_command_end
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_keep_tables_logged();
 ALTER EXTENSION plpgsql ADD EVENT TRIGGER scp_keep_tables_logged;
 
--- Makes sure that a role exists and has only the privileges that it is granted. It cannot log in until a user of its name is added.
--- The calling user, and the first user, who is named after a database, stay owners.
+-- Makes sure that a role exists and has only the privileges that it is granted. It has no password until a user of its name is added.
+-- The calling user stays an owner.
 CREATE FUNCTION pg_catalog.scp_restrict_role(role_name name, member_of name DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -32,10 +32,10 @@ BEGIN
         RAISE insufficient_privilege;
     END IF;
     IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = role_name) THEN
-        EXECUTE format('CREATE ROLE %I NOLOGIN IN ROLE scp_restricted', role_name);
+        EXECUTE format('CREATE ROLE %I LOGIN IN ROLE scp_restricted', role_name);
     ELSIF NOT pg_has_role(role_name, 'scp_owners', 'MEMBER') THEN
         NULL;
-    ELSIF role_name = session_user OR role_name IN (SELECT datname FROM pg_database) THEN
+    ELSIF role_name = session_user THEN
         RAISE WARNING 'user % stays an owner of all tables, so grants and policies do not restrict it', role_name;
         RETURN;
     ELSE
@@ -57,6 +57,19 @@ BEGIN
 END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_restrict_role(name, name);
+
+-- Ends the sessions that applications opened as owners, because their logins may be restricted by now.
+CREATE FUNCTION pg_catalog.scp_end_application_sessions() RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') THEN
+        RAISE insufficient_privilege;
+    END IF;
+    PERFORM pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE datname = current_database() AND usename ~ '-app[-0-9]*$' AND usename <> session_user;
+END $$;
+
+ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_end_application_sessions();
 
 -- Gives a restricted role the attributes of its dump, and ends its memberships, so that it has only those of the dump.
 CREATE FUNCTION pg_catalog.scp_define_role(role_name name, inherits boolean, bypasses_row_security boolean) RETURNS void

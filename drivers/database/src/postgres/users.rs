@@ -16,10 +16,12 @@ const FORMER_PREFIX: &str = "scp_former_";
 /// A role that exists in the engine.
 pub(super) struct Role {
     name: String,
-    /// Empty if the role cannot log in.
+    /// Empty if the role has no password.
     verifier: String,
     /// [`OWNERS`] or [`RESTRICTED`].
     group: String,
+    /// Whether it was disabled, or given an expiry or a connection limit, inside the engine.
+    is_limited: bool,
 }
 
 impl Role {
@@ -43,8 +45,10 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
     let before = known.remove(user);
     let group = before.as_ref().map_or(OWNERS, |role| &role.group);
     let changes = match &before {
-        Some(before) if before.verifier == present => String::new(),
-        Some(_) => format!("ALTER ROLE {name} LOGIN PASSWORD {password};"),
+        Some(before) if before.verifier == present && !before.is_limited => String::new(),
+        Some(_) => {
+            format!("ALTER ROLE {name} LOGIN PASSWORD {password} VALID UNTIL 'infinity' CONNECTION LIMIT -1;")
+        }
         // Make the user act as the shared owner role, so that the objects it creates belong to all users.
         None => format!(
             "CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}; ALTER ROLE {name} SET role = '{OWNERS}';"
@@ -83,15 +87,20 @@ impl Postgres {
             self.query(&format!("CREATE ROLE {RESTRICTED} NOLOGIN")).await?;
         }
         let known = format!(
-            "SELECT member.rolname, coalesce(member.rolpassword, ''), groups.rolname FROM pg_auth_members
+            "SELECT member.rolname, coalesce(member.rolpassword, ''), groups.rolname,
+                NOT member.rolcanlogin OR member.rolconnlimit >= 0 OR member.rolvaliduntil < 'infinity'
+             FROM pg_auth_members
              JOIN pg_authid member ON member.oid = pg_auth_members.member
              JOIN pg_authid groups ON groups.oid = roleid AND groups.rolname IN ('{OWNERS}', '{RESTRICTED}')
              WHERE member.rolname <> '{ADMIN}'"
         );
         let rows = self.query(&known).await?.into_iter();
-        let roles = rows.filter_map(|row| <[String; 3]>::try_from(row).ok());
-        let mut known: BTreeMap<String, Role> =
-            roles.map(|[name, verifier, group]| (name.clone(), Role { name, verifier, group })).collect();
+        let roles = rows.filter_map(|row| <[String; 4]>::try_from(row).ok());
+        let mut known: BTreeMap<String, Role> = roles
+            .map(|[name, verifier, group, limited]| {
+                (name.clone(), Role { name, verifier, group, is_limited: limited == "t" })
+            })
+            .collect();
         for (user, stored) in users {
             self.query(&changes(user.as_str(), stored, &mut known)).await?;
         }
@@ -100,7 +109,9 @@ impl Postgres {
 
     pub(super) async fn remove_user(&self, role: &Role) -> io::Result<()> {
         let (literal, name) = (escape_literal(&role.name), escape_identifier(&role.name));
-        self.query(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await?;
+        // Applications still log in under a restricted role's name.
+        let login = if role.is_lasting() { "LOGIN" } else { "NOLOGIN" };
+        self.query(&format!("ALTER ROLE {name} {login} PASSWORD NULL")).await?;
         self.query(&format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
         ))

@@ -39,7 +39,12 @@ pub async fn conversation(bytes: &[u8]) -> bool {
     let side =
         |first: usize| saying(&turns.iter().skip(first).step_by(2).copied().collect::<Vec<_>>().concat());
     let place = NodeAddress { node: NodeId(1), address: [127, 0, 0, 1].into() };
-    let mut ends = Ends { client: side(0), engine: side(1), leads: Leads::ToPrimary(place, Epoch(1)) };
+    let mut ends = Ends {
+        client: side(0),
+        engine: side(1),
+        leads: Leads::ToPrimary(place, Epoch(1)),
+        kind: route.wanted,
+    };
     match mode % 4 {
         0 => is_complete(postgres::log_in(&mut ends, &route).await),
         1 => is_complete(mysql::log_in(&mut ends, &route).await),

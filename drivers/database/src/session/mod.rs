@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use self::wire::Wire;
 use crate::{
-    reach::Stream,
+    reach::{ConnectionKind, Stream},
     route::{Leads, Route},
 };
 
@@ -64,13 +64,15 @@ struct Ends {
     client: Wire,
     engine: Wire,
     leads: Leads,
+    /// The kind of the next connection to an engine.
+    kind: ConnectionKind,
 }
 
 /// Serves a client until it leaves, or its member is lost.
 pub(crate) async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<()> {
     let waiting = route.admit()?;
     let (leads, engine) = route.find_in_time().await?;
-    let mut ends = Ends { client: Wire::new(client), engine: Wire::new(engine), leads };
+    let mut ends = Ends { client: Wire::new(client), engine: Wire::new(engine), leads, kind: route.wanted };
     let served = async {
         match route.engine()? {
             Engine::Postgres => {
@@ -149,7 +151,7 @@ impl Ends {
     /// waits for that.
     async fn connect(&mut self, route: &Route) {
         self.engine = Wire::new(Box::new(tokio::io::empty()));
-        let (leads, engine) = route.find().await;
+        let (leads, engine) = route.find(self.kind).await;
         (self.leads, self.engine) = (leads, Wire::new(engine));
     }
 

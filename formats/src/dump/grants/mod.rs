@@ -83,6 +83,17 @@ pub struct Account {
     pub privileges: BTreeMap<Object, BTreeSet<&'static str>>,
 }
 
+impl Account {
+    /// Whether it may do everything in the selected database.
+    pub fn has_all_privileges(&self) -> bool {
+        self.privileges.get(&Object::Database).is_some_and(are_all)
+    }
+}
+
+fn are_all(held: &BTreeSet<&'static str>) -> bool {
+    PRIVILEGES.iter().all(|(privilege, ..)| *privilege == DELETE_HISTORY || held.contains(privilege))
+}
+
 /// A grant, or its revocation.
 struct Change {
     /// The database's name, which is a pattern of `LIKE` for [`Object::Database`]. `None` stands for any.
@@ -190,8 +201,7 @@ impl Grants {
     }
 
     fn has_all(&self, user: &str, database: Option<&str>) -> bool {
-        let held = self.privileges(user, database).remove(&Object::Database).unwrap_or_default();
-        PRIVILEGES.iter().all(|(privilege, ..)| *privilege == DELETE_HISTORY || held.contains(privilege))
+        self.privileges(user, database).get(&Object::Database).is_some_and(are_all)
     }
 
     /// The accounts with their privileges in the selected database. If the dump does not name that, it is the only one in the grants.

@@ -12,25 +12,50 @@ use scp_cluster::{
     probe::{Outcome, Target},
     requests::RunProbes,
 };
+use scp_database::BoundLogin;
 use scp_model::{Fact, VmId, fact::RunState, verdict::redirects::Trail};
+use scp_state::State;
 
 pub use self::cache::ProbeCache;
 use crate::chunks::Engines;
 
 /// Returns an outcome for each target, in their order.
-pub(crate) async fn answer(cache: &ProbeCache, engines: &Engines, request: &RunProbes) -> Vec<Outcome> {
+pub(crate) async fn answer(
+    cache: &ProbeCache,
+    engines: &Engines,
+    state: &State,
+    request: &RunProbes,
+) -> Vec<Outcome> {
     let outcomes = request.targets.iter().map(|target| {
         let (engines, own) = (engines.clone(), target.clone());
         let reached = cache.reached.clone();
+        let bound = bound_logins(state, target);
         let probe = async move {
-            run(&engines, &reached, own).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+            run(&engines, &reached, own, &bound)
+                .await
+                .unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
         };
         cache.outcome(target, request.recency, probe)
     });
     join_all(outcomes.collect::<Vec<_>>()).await
 }
 
-async fn run(engines: &Engines, reached: &visit::Reached, target: Target) -> Result<Outcome> {
+/// The logins of the applications that are bound to the target, if that is a database.
+fn bound_logins(state: &State, target: &Target) -> Vec<BoundLogin> {
+    let Target::Database(id) = target else { return Vec::new() };
+    let apps = state.apps().filter(|app| !app.resource.is_trashed());
+    apps.flat_map(|app| app.spec.template.databases.values())
+        .filter(|binding| binding.database == *id)
+        .map(|binding| BoundLogin { user: binding.user.clone(), schema: binding.schema.clone() })
+        .collect()
+}
+
+async fn run(
+    engines: &Engines,
+    reached: &visit::Reached,
+    target: Target,
+    bound: &[BoundLogin],
+) -> Result<Outcome> {
     let apps = || engines.apps.as_ref().context("its server runs no applications or shares");
     match target {
         Target::Router { port, address } => apps()?.probe_router(port, address).await?,
@@ -53,7 +78,7 @@ async fn run(engines: &Engines, reached: &visit::Reached, target: Target) -> Res
         ),
         Target::Worker(instance) => apps()?.probe_worker(instance).await?,
         Target::Database(id) => {
-            engines.databases.as_ref().context("its server has no databases")?.probe(id).await?
+            engines.databases.as_ref().context("its server has no databases")?.probe(id, bound).await?
         }
         Target::Volume(id) => {
             engines.volumes.as_ref().context("its server has no volumes")?.probe(id).await?

@@ -274,12 +274,17 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     args.pull.check(&prepared)?;
     let mut plan = Plan::new(&prepared, before)?;
     let city = app.client().await?.app_settings().await;
+    // Release 0.4 refuses a request that names the package's users.
+    let checks_logins = city.as_ref().is_ok_and(|city| city.checks_logins);
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));
     describe(&plan, &prepared, &name, app);
     selected.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
-    let databases = args.databases(&plan.settings, &owner, dump)?;
+    let mut databases = args.databases(&plan.settings, &owner, dump)?;
+    if checks_logins {
+        databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
+    }
     check_routes(&owner, plan.settings.routes.as_deref().unwrap_or_default(), app).await?;
     owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
     if plan.is_composed() && before.is_none() && !owner.city.persistent {

@@ -104,7 +104,7 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
         app.out.talk(format!("The former one stays valid. {finish}"));
     }
     if app.global.wait {
-        wait::database(app, client, &told.database.id).await?;
+        wait::ready_database(app, client, &told.database.id).await?;
     }
     Ok(())
 }

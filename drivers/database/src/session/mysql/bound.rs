@@ -1,14 +1,14 @@
 //! Bound sessions, in which the login and database configured for an application (its binding) replace those
 //! that the application sends, if the [`Gate`] admits them.
 
-use std::{io, sync::LazyLock};
+use std::{collections::BTreeSet, io, sync::LazyLock};
 
 use regex::bytes::Regex;
 use scp_model::app::logins::{ClientLogin, LoginAttempt};
 
 use super::{
     CHANGE_USER, PREPARE, QUERY, RESET_SESSION, USE,
-    replies::{Reply, ask, counted},
+    replies::{ErrorCode, Reply, ask, counted},
 };
 use crate::{
     gate::Gate,
@@ -19,6 +19,10 @@ const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_s
 /// Counts the tables of all databases, because a user reaches all of them.
 const COUNT_TABLES: &[u8] = b"SELECT CAST(COUNT(*) AS BINARY) FROM information_schema.TABLES
     WHERE TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')";
+const RESTRICTED_USERS: &[u8] =
+    b"SET STATEMENT group_concat_max_len = 1048576 FOR SELECT CAST(mysql.scp_restricted_users() AS BINARY)";
+/// The function is missing, so nobody is restricted; or the binding's user may not call it, because it is restricted itself.
+const NO_RESTRICTED_USERS: [ErrorCode; 2] = [ErrorCode(1305), ErrorCode(1370)];
 const DENY_LOGIN: &[u8] = b"SIGNAL SQLSTATE '28000' SET MYSQL_ERRNO = 1045, MESSAGE_TEXT = 'Access denied'";
 
 static PLAIN_USE: LazyLock<Regex> =
@@ -38,11 +42,13 @@ pub(super) struct Bound {
     gate: Gate,
     /// The login that the client has offered.
     offered: ClientLogin,
+    /// The engine's restricted users, if the login had to query them.
+    restricted: BTreeSet<String>,
 }
 
 impl Bound {
     pub(super) fn new(gate: Gate, offered: ClientLogin) -> Self {
-        Self { gate, offered }
+        Self { gate, offered, restricted: BTreeSet::new() }
     }
 
     fn foreign_name(&self, name: &str) -> Option<String> {
@@ -55,11 +61,10 @@ impl Bound {
         if is_other { name } else { self.gate.binding.schema.as_str() }
     }
 
-    /// Checks a client whose session is already open at the engine. `engine` is `None` if the proxy cannot query it, and
-    /// `login` is `None` for one of the database's users.
+    /// Checks a client whose session is already open at the engine. `login` is `None` for one of the database's users.
     pub(super) async fn admit(
         &mut self,
-        engine: Option<&mut Wire>,
+        engine: &mut Wire,
         login: Option<ClientLogin>,
         name: &str,
     ) -> io::Result<Result<(), Refusal>> {
@@ -67,10 +72,7 @@ impl Bound {
         let attempt = LoginAttempt { login, name: self.foreign_name(name) };
 
         // A client without a database selects one later, when its request cannot wait for a query or a search.
-        if let Some(engine) = engine
-            && (name.is_empty() || !self.gate.accepts(&attempt))
-            && self.gate.may_be_installer()
-        {
+        if (name.is_empty() || !self.gate.accepts(&attempt)) && self.gate.may_be_installer() {
             let answer = ask(engine, &[&[QUERY], COUNT_TABLES], Reply::Result).await?;
             self.gate.set_tables(answer.rows.concat().parse().map_err(io::Error::other)?);
         }
@@ -83,6 +85,22 @@ impl Bound {
             return Ok(Err(if has_login { Refusal::Name } else { Refusal::Login }));
         }
         Ok(Ok(()))
+    }
+
+    /// The restricted user as which an admitted client acts. Its session is open at the engine, as the binding's user.
+    pub(super) async fn restricted_user(&mut self, engine: &mut Wire) -> io::Result<Option<String>> {
+        if !self.gate.may_be_restricted(&self.offered.user) {
+            return Ok(None);
+        }
+
+        let names = match ask(engine, &[&[QUERY], RESTRICTED_USERS], Reply::Result).await {
+            Err(error) if ErrorCode::of(&error).is_some_and(|code| NO_RESTRICTED_USERS.contains(&code)) => {
+                String::new()
+            }
+            answer => answer?.rows.concat(),
+        };
+        self.restricted = names.split_terminator(',').map(str::to_owned).collect();
+        Ok(self.gate.restricted_user(&self.offered.user, &self.restricted).await)
     }
 
     /// Replaces an admitted name with the binding's database, and a new login with a command that has the same reply.
@@ -127,6 +145,14 @@ impl Bound {
                 name: self.foreign_name(&String::from_utf8_lossy(name)),
             })
         };
-        parse().is_ok_and(|attempt| self.gate.decide(&attempt) == Some(true))
+        self.keeps_rights(request) && parse().is_ok_and(|attempt| self.gate.decide(&attempt) == Some(true))
+    }
+
+    /// Whether the user of a new login has the rights of this session, whose account cannot change.
+    fn keeps_rights(&self, request: &[u8]) -> bool {
+        let Ok((user, _)) = zero_ended(request) else { return false };
+        let user = String::from_utf8_lossy(user);
+        user == self.offered.user
+            || !self.restricted.contains(&*user) && !self.restricted.contains(&self.offered.user)
     }
 }

@@ -13,13 +13,14 @@ use scp_model::app::{
 use sha1::{Digest as _, Sha1};
 
 use super::{
-    Session,
+    QUIT, Session,
     bound::{Bound, Refusal},
     put,
     replies::{END, ERROR, OK, counted, refused},
 };
 use crate::{
     gate::Gate,
+    reach::ConnectionKind,
     route::Route,
     session::{
         Ends, Protocol, bytes_at, malformed, tls_required,
@@ -111,6 +112,7 @@ pub(super) struct Login {
     /// The fixed part of the client's handshake: capabilities, maximum packet size and character set.
     head: [u8; 32],
     user: String,
+    /// Empty for an account without a password.
     digest: Vec<u8>,
 }
 
@@ -122,7 +124,6 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     // Our ids are far above the engine's.
     let (id, certificate) = (rand::random_range(1_u32 << 30..1 << 31), route.certificate());
     let alias = route.alias(id.into());
-    alias.point_to(greeting.id.into());
     packet[greeting.at..][..4].copy_from_slice(&id.to_le_bytes());
     set_capabilities(
         &mut packet[greeting.at..],
@@ -158,20 +159,21 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let user = String::from_utf8_lossy(hello.user).into_owned();
     let digest = route.verifiers(&user).iter().find_map(|verifier| check(verifier, challenge, &proof));
     let offer = Offer { hello, user, proof, digest };
-    let (login, bound, outcome) = match offer.open(engine, &greeting, gate).await? {
+    let Opened { login, bound, id, outcome } = match offer.open(ends, route, &greeting, gate).await? {
         Ok(opened) => opened,
         Err(refusal) => {
-            put(&mut client.output, number, &[&offer.error(&refusal)]);
+            put(&mut ends.client.output, number, &[&offer.error(&refusal)]);
             route.note_refusal(&offer.user);
             return Err(io::ErrorKind::PermissionDenied.into());
         }
     };
-    put(&mut client.output, number, &[&outcome[4..]]);
+    alias.point_to(id.into());
+    put(&mut ends.client.output, number, &[&outcome[4..]]);
     // Some clients use compression even though the greeting does not offer it. Their traffic passes unparsed,
     // so their sessions cannot move to another member.
     if capabilities(&login.head, IN_ANSWER) & COMPRESSION != 0 {
-        client.pass_unread();
-        engine.pass_unread();
+        ends.client.pass_unread();
+        ends.engine.pass_unread();
     }
     if outcome[4] == OK { Ok(Session::new(login, alias, bound, route)) } else { Err(refused(&outcome)) }
 }
@@ -185,40 +187,71 @@ struct Offer<'a> {
     digest: Option<Vec<u8>>,
 }
 
+/// A login at the engine on a client's behalf.
+struct Opened {
+    login: Login,
+    bound: Option<Bound>,
+    /// The engine's id of the connection.
+    id: u32,
+    /// The engine's packet that accepts or rejects the login.
+    outcome: BytesMut,
+}
+
 impl Offer<'_> {
-    /// Logs in to the engine for the client. Also returns the engine's packet that accepts or rejects that login.
+    /// Logs in to the engine for the client.
     async fn open(
         &self,
-        engine: &mut Wire,
+        ends: &mut Ends,
+        route: &Route,
         greeting: &Greeting,
         gate: Option<Gate>,
-    ) -> io::Result<Result<(Login, Option<Bound>, BytesMut), Refusal>> {
+    ) -> io::Result<Result<Opened, Refusal>> {
         let head = self.hello.head;
         let own = self.digest.clone().map(|digest| Login { head, user: self.user.clone(), digest });
         let Some(gate) = gate else {
             let Some(login) = own else { return Ok(Err(Refusal::Login)) };
-            let outcome = login.at_engine(engine, greeting, self.hello.database).await?;
-            return Ok(Ok((login, None, outcome)));
+            let outcome = login.at_engine(&mut ends.engine, greeting, self.hello.database).await?;
+            return Ok(Ok(Opened { login, bound: None, id: greeting.id, outcome }));
         };
 
         let offered = logins::ClientLogin::from_response(&self.user, &self.proof);
         let unverified = own.is_none().then(|| offered.clone());
         let Binding { user, password, .. } = &gate.binding;
-        let login = own.unwrap_or_else(|| Login {
+        let mut login = own.unwrap_or_else(|| Login {
             head,
             user: user.to_string(),
             digest: Sha1::digest(password).to_vec(),
         });
+        let is_bound_user = login.user == user.as_str();
         let name = String::from_utf8_lossy(self.hello.database);
         let mut bound = Bound::new(gate, offered);
-        let outcome = login.at_engine(engine, greeting, bound.database(&name).as_bytes()).await?;
+        let database = bound.database(&name).to_owned();
+
+        // The proxy cannot read compressed answers to its own queries.
+        set_capabilities(&mut login.head, IN_ANSWER, 0, COMPRESSION);
+        let outcome = login.at_engine(&mut ends.engine, greeting, database.as_bytes()).await?;
         if outcome[4] != OK {
-            return Ok(Ok((login, None, outcome)));
+            return Ok(Ok(Opened { login, bound: None, id: greeting.id, outcome }));
+        }
+        if let Err(refusal) = bound.admit(&mut ends.engine, unverified, &name).await? {
+            return Ok(Err(refusal));
         }
 
-        let readable = (capabilities(&head, IN_ANSWER) & COMPRESSION == 0).then_some(engine);
-        let admitted = bound.admit(readable, unverified, &name).await?;
-        Ok(admitted.map(|()| (login, Some(bound), outcome)))
+        if is_bound_user && let Some(user) = bound.restricted_user(&mut ends.engine).await? {
+            login = Login { head, user, digest: Vec::new() };
+            ends.kind = ConnectionKind::Restricted;
+        } else if login.head == head {
+            return Ok(Ok(Opened { login, bound: Some(bound), id: greeting.id, outcome }));
+        }
+
+        // Replace the session with that of the restricted user, or with a compressed one.
+        login.head = head;
+        put(&mut ends.engine.output, 0, &[&[QUIT]]);
+        ends.engine.send().await?;
+        ends.connect(route).await;
+        let greeting = Greeting::parse(&next(&mut ends.engine).await?)?;
+        let outcome = login.at_engine(&mut ends.engine, &greeting, database.as_bytes()).await?;
+        Ok(Ok(Opened { login, bound: Some(bound), id: greeting.id, outcome }))
     }
 
     /// The payload of the error packet, as the engine words it.
@@ -273,7 +306,7 @@ impl Login {
         put(
             &mut engine.output,
             1,
-            &[&head, self.user.as_bytes(), &[0, 20], &proof, database, b"\0", METHOD, b"\0"],
+            &[&head, self.user.as_bytes(), &[0, proof.len() as u8], &proof, database, b"\0", METHOD, b"\0"],
         );
         loop {
             let packet = next(engine).await?;

@@ -1,6 +1,6 @@
 //! Tracks MariaDB's reply stream. Packets carry no type: the type follows from the command and the preceding packets.
 
-use std::{collections::VecDeque, io};
+use std::{collections::VecDeque, fmt, io};
 
 use super::{FULL, Session, length, put, statements::Text};
 use crate::session::{
@@ -155,9 +155,26 @@ pub(super) fn counted(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
 /// Reports the error by its code alone: its text may quote a tenant's data, and operators read the proxy's
 /// log.
 pub(super) fn refused(packet: &[u8]) -> io::Error {
-    let code = bytes_at(packet, 5).map_or(0, u16::from_le_bytes);
-    io::Error::other(format!("MariaDB answers with error {code}"))
+    io::Error::other(ErrorCode(bytes_at(packet, 5).map_or(0, u16::from_le_bytes)))
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ErrorCode(pub(super) u16);
+
+impl ErrorCode {
+    /// Returns `None` if the error is not the engine's answer.
+    pub(super) fn of(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+}
+
+impl fmt::Display for ErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MariaDB answers with error {}", self.0)
+    }
+}
+
+impl std::error::Error for ErrorCode {}
 
 /// The reply to one of the proxy's own commands.
 #[derive(Default)]

@@ -3,8 +3,9 @@
 //! SCRAM would prove only a password that the proxy knows already. So the proxy requests the password itself, which does not
 //! leave the node.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
+use data_encoding::HEXLOWER;
 use scp_model::app::logins::{ClientLogin, LoginAttempt, LoginCheck};
 
 use super::{Session, execute, put};
@@ -25,6 +26,11 @@ const COUNT_TABLES: &[u8] = b"SELECT pg_catalog.count(*) FROM pg_catalog.pg_clas
     JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema')
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.objid = c.oid AND d.deptype = 'e')";
+/// Lists the restricted roles, if the session is an owner's. The names are in hexadecimal, because the client chooses the encoding.
+const RESTRICTED_ROLES: &[u8] =
+    b"SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.pg_get_userbyid(member), 'UTF8'), 'hex')
+    FROM pg_catalog.pg_auth_members WHERE roleid = pg_catalog.to_regrole('scp_restricted')
+    AND pg_catalog.pg_has_role(SESSION_USER, pg_catalog.to_regrole('scp_owners'), 'MEMBER')";
 
 fn is_stated(gate: &Gate, user: &str) -> bool {
     gate.accepted().logins.iter().any(|login| login.user == user)
@@ -37,7 +43,7 @@ pub(super) async fn may_be_foreign(gate: &mut Gate, user: &str) -> bool {
         return true;
     }
     // No file states the user that a push has made up, so its connections wait for no search.
-    if !user.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-').ends_with("-app") {
+    if !gate.is_generated(user) {
         gate.await_scan().await;
     }
     is_stated(gate, user)
@@ -70,6 +76,24 @@ pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> 
 pub(super) fn foreign_name(gate: &Gate, user: &str, name: &str) -> Option<String> {
     let is_default = name == MAINTENANCE_DATABASE || name == user && gate.accepted().names.is_empty();
     gate.foreign_name(name).filter(|_| !is_default)
+}
+
+/// The restricted role as which an admitted client acts. Its session is open at the engine, as the binding's user.
+pub(super) async fn restricted_role(
+    ends: &mut Ends,
+    gate: &mut Gate,
+    user: &str,
+) -> io::Result<Option<String>> {
+    if !gate.may_be_restricted(user) {
+        return Ok(None);
+    }
+
+    let mut roles = BTreeSet::new();
+    for name in execute(ends, RESTRICTED_ROLES, &[]).await?.concat() {
+        let name = HEXLOWER.decode(&name).map_err(io::Error::other)?;
+        roles.insert(String::from_utf8_lossy(&name).into_owned());
+    }
+    Ok(gate.restricted_user(user, &roles).await)
 }
 
 /// Checks a client whose session is already open at the engine.

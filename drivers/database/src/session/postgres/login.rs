@@ -12,6 +12,7 @@ use super::{
 use crate::{
     gate::Gate,
     postgres::users::former_role,
+    reach::ConnectionKind,
     route::Route,
     session::{
         Ends, Protocol, bytes_at, malformed, tls_required,
@@ -72,10 +73,11 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     // Try both the user's role and the role that holds its old password, because the proxy and the engine
     // learn of a password rotation at different times. The engine may even learn of it between two attempts.
     let former = former_role(&user);
+    let is_bound_user = gate.as_ref().is_some_and(|gate| gate.binding.user.as_str() == user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
-    let login = Login { parameters, roles, client_key: proven.client_key };
+    let mut login = Login { parameters, roles, client_key: proven.client_key };
     let mut said = BytesMut::new();
-    let key = login.at_engine(ends, route, &mut said).await;
+    let mut key = login.at_engine(ends, route, &mut said).await;
 
     if let Some(gate) = gate.as_mut().filter(|_| key.is_ok()) {
         let attempt =
@@ -85,6 +87,10 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
                 true => refuse(ends, b"3D000", &format!("database \"{name}\" does not exist")),
                 false => refuse_login(ends, route, &offered_user),
             });
+        }
+        if is_bound_user && let Some(role) = bound::restricted_role(ends, gate, &offered_user).await? {
+            said.clear();
+            key = login.become_restricted(role, ends, route, &mut said).await;
         }
     }
     ends.client.output.extend_from_slice(&said);
@@ -246,6 +252,23 @@ impl Login {
         let refusal = first_refusal.expect("a login has a role");
         said.extend_from_slice(&refusal);
         Err(refused(&refusal))
+    }
+
+    /// Replaces the session at the engine with one of a restricted role. After `SET ROLE`, any statement could return to the owner.
+    async fn become_restricted(
+        &mut self,
+        role: String,
+        ends: &mut Ends,
+        route: &Route,
+        said: &mut BytesMut,
+    ) -> io::Result<u64> {
+        put(&mut ends.engine.output, b'X', &[]);
+        ends.engine.send().await?;
+
+        self.roles = vec![role];
+        ends.kind = ConnectionKind::Restricted;
+        ends.connect(route).await;
+        self.at_engine(ends, route, said).await
     }
 
     /// Authenticates to the engine, and returns the message that accepts or rejects the login.

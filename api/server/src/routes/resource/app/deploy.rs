@@ -118,7 +118,10 @@ async fn plan(
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
         owner.city = capacity::check(call, project, &query)?;
     }
-    let databases = databases(call, wanted, body)?;
+    let mut databases = databases(call, wanted, body)?;
+    if call.state.level >= scp_model::Level::FIFTH {
+        databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
+    }
     let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
     let (package, conflicts) = (Some(package_id(call).to_string()), body.conflicts.clone());
     let change = AppChange {

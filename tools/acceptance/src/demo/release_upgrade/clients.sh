@@ -4,6 +4,8 @@
 CLIENTS=(reader author clerk intruder citizen accountant bookkeeper balancer)
 # A restarting application's requests wait for up to a minute.
 REQUEST_S=70
+# All servers have acted on a move within this time of its event.
+MOVE_S=5
 
 # visit APP PATH OPTION…
 visit() { curl -sS --max-time $REQUEST_S --cacert ca.pem --connect-to "::$(<router):" "https://$1.apps.internal$2" "${@:3}"; }
@@ -13,7 +15,7 @@ has() {
     answer=$("${@:2}") && [[ $answer = *"$1"* ]] || { echo "${answer:0:300}" >&2 && false; }
 }
 rest() { visit wordpress "/?rest_route=/wp/v2/$1" --fail-with-body -b wordpress/cookies -H "X-WP-Nonce: $(<nonce)" "${@:2}"; }
-# ledger OPTION…: psql, for at most $LIMIT_S. A client that awaits an answer does not notice that its connection has ended.
+# ledger OPTION…: psql, for at most $LIMIT_S. A client that awaits an answer does not notice that release 0.4 has dropped its connection.
 ledger() {
     PGPASSWORD=$(<ledger.password) PGCONNECT_TIMEOUT=$REQUEST_S \
         timeout --verbose "${LIMIT_S:-$REQUEST_S}" psql -XqAt -v ON_ERROR_STOP=1 -h "$(<ledger-address)" -U ledger ledger "$@"
@@ -44,22 +46,13 @@ bookkeeper() {
         read -rt $REQUEST_S answer <&"${SESSION[0]}" && [ "$answer" = "$1" ] || { cat bookkeeper.errors >&2 && false; }
 }
 
-# A drain moves a database's public address, which ends the connections to it. Only the lasting session is excused for that.
-is_closed_session() { [[ $1 = bookkeeper && -e upgrading ]] && grep -q 'connection to server was lost' "load/$1.error"; }
-
-# run_client NAME: writes a line `ok|closed|failed NUMBER SECONDS TIME [ERROR]` for each request.
+# run_client NAME: writes a line `ok|failed NUMBER SECONDS END [ERROR]` for each request.
 run_client() {
     local number=0 started outcome
     until [ -e stop ]; do
-        started=$SECONDS number=$((number + 1))
-        if "$1" $number >"load/$1.error" 2>&1; then
-            outcome=ok
-        elif is_closed_session "$1"; then
-            outcome=closed
-        else
-            outcome=failed
-        fi
-        echo "$outcome $number $((SECONDS - started)) $(date -u +%T) $(tr '\n' ' ' <"load/$1.error")" >>"load/$1.log"
+        started=$EPOCHSECONDS number=$((number + 1))
+        if "$1" $number >"load/$1.error" 2>&1; then outcome=ok; else outcome=failed; fi
+        echo "$outcome $number $((EPOCHSECONDS - started)) $EPOCHSECONDS $(tr '\n' ' ' <"load/$1.error")" >>"load/$1.log"
         sleep 0.5
     done
     touch "load/$1.ended"
@@ -83,13 +76,53 @@ stop_load() {
 
 acknowledged() { awk '$1 == "ok" { print $2 }' "load/$1.log"; }
 
+# times_of KIND [SERVER]: the times of these events, in seconds.
+times_of() {
+    local id=${2:+$(json node show "${2:-}" | jq -er .id)}
+    json events --all ${id:+--id "$id"} | jq --arg kind "$1" 'select(.kind == $kind) | .time[:19] + "Z" | fromdate'
+}
+# servers_with COMMAND…: those on which it prints the database's public address.
+servers_with() {
+    local server
+    for server in "${SERVERS[@]}"; do
+        if grep -qwFf ledger-address <(on "$server" "$@" 2>&1 || true); then echo "$server"; fi
+    done
+}
+
+# Prints `CLIENT FROM TO` for the seconds in which a server with release 0.4 gives up a client's connections.
+excuses() {
+    local holder standby left returned moved
+    # The address leaves its server at that one's drain, and stays with the standby until the drain ends.
+    holder=$(<ledger-holder)
+    standby=$(servers_with ip -all netns exec nft list map inet scp in_tcp | grep -vx "$holder")
+    left=$(times_of node_drain_started "$holder")
+    returned=$(times_of node_schedulable_set "$holder" | tail -n 1)
+    printf "%s $left $((left + MOVE_S))\n" accountant bookkeeper
+    if (($(times_of node_drain_started "$standby") > returned)); then
+        printf "%s $returned $((returned + MOVE_S))\n" accountant bookkeeper
+    else
+        # An upgraded standby keeps a lasting session for ten minutes.
+        echo "bookkeeper $((returned + 600)) $((returned + 600 + MOVE_S))"
+    fi
+    for moved in $(times_of vm_migrated); do echo "balancer $((moved - MOVE_S)) $moved"; done
+}
+
 count_requests() {
     local client
-    grep -v ^ok load/*.log >&2 || true
     for client in "${CLIENTS[@]}"; do figure "slowest_${client}_s" "$(cut -d' ' -f3 "load/$client.log" | sort -n | tail -n 1)"; done
     figure requests "$(cat load/*.log | wc -l)"
-    figure closed_database_sessions "$(cat load/*.log | count ^closed)"
-    figure failed_requests "$(cat load/*.log | count ^failed)"
+
+    excuses | tee excuses >&2
+    for client in "${CLIENTS[@]}"; do
+        awk -v client="$client" '
+            FILENAME == "excuses" { if ($1 == client) until[$2] = $3; next }
+            $1 == "failed" {
+                for (from in until) if ($4 >= from + 0 && $4 - $3 <= until[from]) $1 = "interrupted"
+                print $1, client, substr($0, length($1) + 2)
+            }' excuses "load/$client.log"
+    done | tee failures >&2
+    figure interrupted_requests "$(count ^interrupted failures)"
+    figure failed_requests "$(count ^failed failures)"
 }
 
 count_writes() {

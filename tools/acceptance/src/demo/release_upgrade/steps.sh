@@ -157,9 +157,8 @@ note_release() {
 upgrade() {
     local started=$SECONDS server level
     level=$(json status | jq -e .level)
-    touch upgrading
+    servers_with ip neigh show proxy | grep . >ledger-holder
     scpctl upgrade --yes --offline >&2
-    rm upgrading
     figure upgrade_s $((SECONDS - started))
     for server in "${SERVERS[@]}"; do on "$server" dpkg-query -W scpd | grep -x 'scpd.2'; done
     eventually status_is ".level > $level"

@@ -20,7 +20,7 @@ take_connections() {
 }
 release_connections() { kill "$(cat "$1.listener")"; }
 
-mariadb_superuser() { MYSQL_PWD=$(cat my.superuser) mariadb -S "$(mounted my)/run/my.sock" -u scp -e "$1"; }
+mariadb_superuser() { MYSQL_PWD=$(head -1 "$(mounted my)/../ack-guard") mariadb --skip-ssl -S "$(mounted my)/run/my.sock" -u scp -e "$1"; }
 
 # insert_much DATABASE: 10 MiB that cannot be compressed.
 insert_much() {

@@ -46,3 +46,36 @@ in_copy() { MYSQL_PWD=$(cat before.password) scpctl db connect before -d old -- 
 
 # in_inner USER DATABASE SQL: in an inner database of my, with the password in my.USER.
 in_inner() { MYSQL_PWD=$(cat "my.$1") scpctl db connect my -U "$1" -d "$2" -- -BNe "$3"; }
+
+# rights_page USER PASSWORD DRIVER: prints a page that says what its login may do. The first two are PHP expressions.
+rights_page() {
+    cat <<END
+<?php
+\$db = new PDO('$3:host=127.0.0.1;dbname=' . getenv('DB_NAME'), $1, $2, [PDO::ATTR_ERRMODE => PDO::ERRMODE_SILENT]);
+if (isset(\$argv[1])) {
+    echo "connected\n";
+    while (\$db->query('SELECT 1')) sleep(1);
+    exit("its session has ended\n");
+}
+\$db->exec('SET ROLE NONE');
+\$rows = \$db->query('SELECT name FROM resident ORDER BY name');
+echo $1, ' sees ', \$rows ? implode(' ', \$rows->fetchAll(PDO::FETCH_COLUMN)) : 'nothing';
+echo \$db->exec("DELETE FROM resident WHERE name = ''") === false ? ", cannot delete.\n" : ", can delete.\n";
+END
+}
+
+# move_unchanged NAME DRIVER USER OWNER OPTIONS…: pushes a page and a job, whose logins are in their code.
+move_unchanged() {
+    mkdir "$1" && rights_page "'$3'" "'tulip'" "$2" >"$1/index.php" && rights_page "'$4'" "'rose'" "$2" >"$1/job.php" &&
+        scpctl app push "$1" --instances 1 --shared '' --memory 128MiB "${@:5}"
+}
+run_page() { scpctl app run "$1" -- sh -c 'for page; do php $page; done' sh "${@:2}"; }
+
+# import_while_connected DRIVER USER ENGINE DUMP
+import_while_connected() {
+    local name=after-$1
+    move_unchanged "$name" "$1" "$2" oldapp --db "$3" && eventually shows "$2" app show "$name" || return
+    scpctl app run "$name" -- php index.php stay >"$name.out" 2>&1 &
+    eventually grep connected "$name.out" && scpctl db import "$name" "dumps/$4" && wait $! && cat "$name.out" &&
+        run_page "$name" index.php && scpctl app delete "$name" --purge && scpctl db delete "$name" --yes --purge
+}

@@ -160,11 +160,11 @@ export const texts = {
     "Sin esta opción se rechaza una base de datos con tablas de otro volcado. Sus datos actuales se pierden.",
     "Χωρίς αυτή την επιλογή απορρίπτεται μια βάση με πίνακες από άλλο dump. Τα τρέχοντα δεδομένα της χάνονται.",
   ],
-  "A user or role from the dump has only its grants. Empty: a user with all rights. With row security, a name is needed (--db-user).":
+  "A user or role from the dump has only its grants. Empty: the rights of the login in the application's files, or else all rights (--db-user).":
     [
-      "Um utilizador ou papel do dump tem apenas as suas permissões. Vazio: um utilizador com todos os direitos. Com segurança por linha, é preciso um nome (--db-user).",
-      "Un usuario o rol del volcado solo tiene sus permisos. Vacío: un usuario con todos los derechos. Con seguridad por filas hace falta un nombre (--db-user).",
-      "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: χρήστης με όλα τα δικαιώματα. Με ασφάλεια γραμμών απαιτείται όνομα (--db-user).",
+      "Um utilizador ou papel do dump tem apenas as suas permissões. Vazio: os direitos do utilizador indicado nos ficheiros da aplicação, ou então todos (--db-user).",
+      "Un usuario o rol del volcado solo tiene sus permisos. Vacío: los derechos del usuario indicado en los archivos de la aplicación, o si no, todos (--db-user).",
+      "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: τα δικαιώματα του χρήστη που δηλώνουν τα αρχεία της εφαρμογής, αλλιώς όλα (--db-user).",
     ],
   "Database user": ["Utilizador da base de dados", "Usuario de la base de datos", "Χρήστης της βάσης δεδομένων"],
   "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.":

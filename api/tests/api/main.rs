@@ -52,6 +52,7 @@ mod revocation;
 mod roles;
 mod services;
 mod sessions;
+mod shares;
 mod status;
 mod tenancy;
 mod tokens;

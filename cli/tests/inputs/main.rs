@@ -289,6 +289,11 @@ fn an_operation_outlasts_its_client_and_its_server_and_an_upload_its_connection(
 }
 
 #[test]
+fn one_project_takes_neither_the_disk_nor_the_slots_of_another() {
+    play(&Options { count: if is_slow() { 2 } else { 1 }, libvirt: true }, &["fairness"]);
+}
+
+#[test]
 fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
     play(&Options { count: 3, libvirt: true }, &["administration"]);
 }

@@ -106,6 +106,7 @@ within() {
 . "$HERE/exit.sh"
 . "$HERE/vault.sh"
 . "$HERE/operations.sh"
+. "$HERE/fairness.sh"
 . "$HERE/backups.sh"
 . "$HERE/outbound.sh"
 . "$HERE/alerts.sh"

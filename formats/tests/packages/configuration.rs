@@ -157,6 +157,8 @@ fn a_file_of_variables_is_read_as_people_write_it() {
         (r#"A="a\nb \"c\" \${A} \\n \d""#, "=A=a\nb \"c\" ${A} \\n \\d|"),
         (r"A=C:\new", r"=A=C:\new|"),
         ("A=\"one\n# two\"\nB='x\\'\nC=${HOME}", "A=one\n# two|B=x\\|C=${HOME}| & line 4: C: & no variable"),
+        (&format!("A={}", "${".repeat(500_000)), "A=${${ & no variable"),
+        ("A=1\nB=${${A}", "B=${1| & no variable"),
         ("A=1\nB=$A", "B=$A| & line 2: B: & ${NAME}"),
         ("A=1\nZx9secret", "error & line 2 & !Zx9secret"),
         ("A=\"open\nB=1", "error & line 1 & never closed"),

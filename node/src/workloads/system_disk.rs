@@ -66,7 +66,11 @@ fn written_bytes(dir: &Path) -> u64 {
 
 impl Accounts for DiskAccounts {
     fn size_bytes(&self) -> u64 {
-        self.published.state().nodes.get(&self.me).map_or(0, |node| node.profile.capacity.disk_mib << 20)
+        let capacity_mib =
+            self.published.state().nodes.get(&self.me).map_or(0, |node| node.profile.capacity.disk_mib);
+        // The images can be on a smaller file system of their own.
+        let images = rustix::fs::statvfs(self.data_dir.join("images"));
+        images.map_or(u64::MAX, |disk| disk.f_blocks * disk.f_frsize).min(capacity_mib << 20)
     }
 
     fn promised_bytes(&self) -> u64 {

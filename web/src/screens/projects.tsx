@@ -1,7 +1,7 @@
 // Projects, with their quotas and their people.
 import { may, projectName } from "../api/access";
 import { send } from "../api/client";
-import { useItems } from "../api/hooks";
+import { useAll, useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { gibToMib, option, size } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
@@ -15,7 +15,7 @@ import {
   sizeField,
   thenOpen,
 } from "../forms/model";
-import { t } from "../i18n";
+import { type Label, t } from "../i18n";
 import { mib } from "../i18n/format";
 import { plural, word } from "../i18n/words";
 import { ActionButton } from "../ui/Actions";
@@ -144,6 +144,54 @@ function People({ project }: { project: Project }) {
   );
 }
 
+type StoredFile = Api["StoredFile"];
+const FILE_KINDS: Record<StoredFile["kind"], Label> = {
+  image: "Image",
+  snapshot: "Snapshot of a disk",
+  deleted_image: "Deleted image",
+  package: "Package",
+  build: "Result of a build",
+  transfer: "Upload or dump",
+};
+
+function deleteFile(project: string, { id, kind, name }: StoredFile) {
+  const isImage = kind === "image" || kind === "snapshot";
+  return destructive(t("Delete"), () => ({
+    title: t("Delete {name}", { name }),
+    loses: () => `${t("The file is deleted, with the former releases that use it.")} ${t("This cannot be undone.")}`,
+    command: () => ["project", "files", projectName(project), "--delete", id],
+    run: () => (isImage ? send("DELETE", `/v1/images/${id}`) : send("DELETE", `/v1/projects/${project}/files/${id}`)),
+  }));
+}
+
+function Files({ project }: { project: string }) {
+  const title = t("Files that count against the disk quota");
+  return (
+    <Section title={title}>
+      <Loaded from={useAll<StoredFile>(`/v1/projects/${project}/files`)}>
+        {(files) => (
+          <Table
+            label={title}
+            rows={files}
+            empty={t("This project stores no files.")}
+            columns={[
+              [t("Name"), (file) => file.name],
+              [t("Kind"), (file) => t(FILE_KINDS[file.kind])],
+              [t("Size"), (file) => mib(file.size_mib)],
+              [t("Releases"), (file) => file.releases.join(", ")],
+              may.write(project) && [
+                "",
+                (file) =>
+                  file.is_needed ? t("In use") : <ActionButton action={deleteFile(project, file)} look="small" />,
+              ],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}
+
 function Summary({ item }: { item: Project }) {
   const { usage, quota } = item;
   return (
@@ -160,6 +208,7 @@ function Summary({ item }: { item: Project }) {
         </div>
       </Section>
       {may.audit() && <People project={item} />}
+      {may.seeWorkloads(item.id) && <Files project={item.id} />}
     </>
   );
 }

@@ -175,7 +175,7 @@ fn parse_origin(text: &str) -> Result<Origin, Problem> {
 async fn take_body(
     call: &Call,
     id: ImageId,
-    project: scp_model::ProjectId,
+    project: ProjectId,
     request: Request,
     checksum: Option<&str>,
 ) -> Result<ImageContent, Problem> {

@@ -71,7 +71,7 @@ pub(super) fn largest_users(state: &State, node: NodeId) -> Option<String> {
     let (largest, _) = users.first()?;
     let shown = users.iter().take(LARGEST_USERS);
     let shown: Vec<String> =
-        shown.map(|(name, bytes)| format!("{name} with {}", scp_workflow::text::bytes(*bytes))).collect();
+        shown.map(|(name, bytes)| format!("{name} ({})", scp_workflow::text::bytes(*bytes))).collect();
     Some(format!(
         "The projects with the most files there are {} (scpctl project files {largest}).",
         shown.join(", ")

@@ -112,3 +112,34 @@ async fn a_step_waits_as_long_as_its_user_has_requested() {
         assert_eq!(operation["error"]["code"], error, "{operation}");
     }
 }
+
+/// On `no_room`, `scpctl` streams the dump itself, so a project at its quota still gets its data.
+#[tokio::test(start_paused = true)]
+async fn an_export_beyond_the_quota_ends_with_no_room() {
+    let city = with_database().await;
+    city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 0 })).await.ok();
+    let failed = perform(&city, "member", export()).await;
+    assert_eq!(failed["error"]["code"], "no_room", "{failed}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_beyond_its_projects_share_says_what_it_waits_for_and_moves_to_a_free_server() {
+    let city = city().await;
+    city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 1_u64 << 40 })).await.ok();
+    let mut last = Value::Null;
+    for number in 0..9 {
+        let path = format!("/v1/images/{}?name=copy-{number}&volume=endless", uuid::Uuid::now_v7());
+        last =
+            city.by("member", Method::PUT, &path).header("prefer", "respond-async").send().await.expect(202);
+        sleep(Duration::from_secs(1)).await;
+    }
+    let waiting = city.get("member", &path_of(&last)).await.ok();
+    assert_eq!(waiting["report"]["waiting_for"], "other copies and snapshots on its server", "{waiting}");
+
+    let second = city.add_node("second");
+    sleep(Duration::from_secs(5)).await;
+    let state = city.cluster.snapshot();
+    let moved: Vec<_> =
+        state.operations.running_on(second).map(|it| (it.id.to_string(), it.attempts)).collect();
+    assert_eq!(moved, [(last["id"].as_str().expect("an id").to_owned(), 0)]);
+}

@@ -3,7 +3,7 @@
 use scp_model::{
     Command, Digest, Report, ResourceId, Resources,
     app::{DATABASE_MEMORY_MIB, MEMORY_MIB},
-    command::{SetQuota, UpdateNode},
+    command::{SetNodeSchedulable, SetQuota, UpdateNode},
     database::{Database, Engine},
     node::{NodeProfile, default_reserved_memory_mib},
     resource::Spec,
@@ -11,7 +11,7 @@ use scp_model::{
 };
 use scp_state::apps::BUILD_MEMORY_MIB;
 
-use crate::{city::ControlPlane, town::PROJECT};
+use crate::{city::ControlPlane, releases::run_task, town::PROJECT};
 
 fn database() -> Spec {
     let resources = Resources { vcpus: 1, memory_mib: DATABASE_MEMORY_MIB, disk_mib: 2048 };
@@ -52,4 +52,30 @@ fn thirty_applications_with_databases_fit_on_three_servers_of_two_cores_and_24_g
         state.nodes.values().all(|node| state.free(node).memory_mib > 2 * BUILD_MEMORY_MIB),
         "shares and a build fit too"
     );
+}
+
+#[test]
+fn a_projects_tasks_leave_a_quarter_of_the_spare_memory_and_wait_for_a_free_server() {
+    let mut city = ControlPlane::with_shop(|_| {});
+    // Each server has room for four tasks of 512 MiB.
+    for (node, known) in city.town.state.nodes.clone() {
+        let mut profile = known.profile.clone();
+        profile.capacity.memory_mib =
+            profile.capacity.memory_mib + 2200 - city.town.state.free(&known).memory_mib;
+        city.ask(Command::UpdateNode(Box::new(UpdateNode { node, profile })));
+    }
+    let allow = |city: &mut ControlPlane, name: &str, schedulable| {
+        let node = city.town.node(name);
+        city.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable }));
+    };
+    allow(&mut city, "n2", false);
+    allow(&mut city, "n3", false);
+
+    (0..5).for_each(|_| run_task(&mut city, "wait"));
+    city.settle();
+    assert_eq!(city.starts("task"), 3);
+
+    allow(&mut city, "n2", true);
+    city.settle();
+    assert_eq!(city.starts("task"), 5);
 }

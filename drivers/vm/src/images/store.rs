@@ -218,7 +218,8 @@ pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
             doing: doing.to_owned(),
-            why: "the server keeps the rest of its system disk for volumes, databases and other projects"
+            why: "its share of the system disk is full: the server keeps the rest for volumes, databases and other \
+                  projects; nothing half-written was kept"
                 .into(),
         },
         io::ErrorKind::StorageFull => DriverError::DiskFull {
@@ -330,7 +331,13 @@ impl Store {
     /// Counts the data of a stored chunk, without its holes, against the room of the file that it is part of.
     pub fn charge(&self, digest: Digest, arrival: &Arrival) -> io::Result<()> {
         let chunk = fs::metadata(self.chunk_path(digest))?;
-        arrival.grow(chunk.len().min(chunk.blocks() * SECTOR_BYTES))
+        let bytes = chunk.len().min(chunk.blocks() * SECTOR_BYTES);
+        arrival.grow(bytes).or_else(|_| {
+            // Removed files take space until they are overwritten. The periodic sweep reports a failure.
+            let encrypted = self.encrypted.get().map(|files| files.shredders()).unwrap_or_default();
+            encrypted.iter().chain([&self.shredder]).for_each(|shredder| drop(shredder.sweep()));
+            arrival.grow(bytes)
+        })
     }
 
     /// Stores content whose digest the caller has computed. An encrypted chunk replaces a plain one, but not the reverse.

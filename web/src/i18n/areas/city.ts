@@ -642,5 +642,24 @@ export const texts = {
     "Posiciones de los bloques sustituidos",
     "Θέσεις των μπλοκ που μηδενίστηκαν",
   ],
+  "Files that count against the disk quota": [
+    "Ficheiros que contam para a quota de disco",
+    "Archivos que cuentan para la cuota de disco",
+    "Αρχεία που μετρούν στο όριο δίσκου",
+  ],
+  "This project stores no files.": [
+    "Este projeto não guarda ficheiros.",
+    "Este proyecto no guarda archivos.",
+    "Αυτό το έργο δεν αποθηκεύει αρχεία.",
+  ],
+  "The file is deleted, with the former releases that use it.": [
+    "O ficheiro é eliminado, com as versões anteriores que o usam.",
+    "El archivo se elimina, con las versiones anteriores que lo usan.",
+    "Το αρχείο διαγράφεται, μαζί με τις παλαιότερες εκδόσεις που το χρησιμοποιούν.",
+  ],
+  "Snapshot of a disk": ["Instantâneo de um disco", "Instantánea de un disco", "Στιγμιότυπο δίσκου"],
+  "Deleted image": ["Imagem eliminada", "Imagen eliminada", "Διαγραμμένη εικόνα"],
+  "Result of a build": ["Resultado de uma compilação", "Resultado de una compilación", "Αποτέλεσμα μεταγλώττισης"],
+  "Upload or dump": ["Carregamento ou dump", "Subida o volcado", "Μεταφόρτωση ή dump"],
   "iSCSI exports": ["Exportações iSCSI", "Exportaciones iSCSI", "Εξαγωγές iSCSI"],
 } satisfies Texts;

@@ -35,6 +35,15 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
+/// Prints a project's use of its disk quota, for `disk-quota PROJECT`.
+pub fn disk_quota(world: &mut World, line: &Line<'_>) -> String {
+    let project = ProjectId::from_u128(world.number("project", line.subject(0)));
+    let state = &world.state;
+    let limit = state.tenancy.projects[&project].quota.disk_mib;
+    let used = state.usage_of(project).resources.disk_mib;
+    format!("{used} of {limit} MiB, {} of them for files\n", state.stored_mib(project))
+}
+
 fn changes(world: &mut World, line: &Line<'_>) -> Vec<ImageChange> {
     let flag = |key| line.setting(key).map(|value| value == "yes");
     let mut project = |key| line.setting(key).map(|name| ProjectId::from_u128(world.number("project", name)));

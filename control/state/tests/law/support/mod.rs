@@ -156,6 +156,7 @@ impl World {
                 String::new()
             }
             "show" => self.show(),
+            "disk-quota" => images::disk_quota(self, &line),
             "show-app" => apps::show(self, &line),
             "show-restore" => versions::show_restore(self, &line),
             "lose-servers" => self.lose_servers(),

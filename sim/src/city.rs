@@ -6,6 +6,7 @@
 //! ```
 
 mod data_faults;
+mod departures;
 mod founding;
 mod long_cut;
 mod outages;
@@ -62,6 +63,8 @@ pub struct Settings {
     pub has_apps: bool,
     /// The run ends with outages of the whole city.
     pub has_outages: bool,
+    /// Instead of faults and a workload, each server goes in turn, and its predicted impact is checked.
+    pub has_departures: bool,
     /// Disks and nodes are slow.
     pub is_slow: bool,
     /// Print events as they happen.
@@ -99,6 +102,7 @@ pub struct SimulatedCity {
     papers: Option<Papers>,
     upgrade: Option<Upgrade>,
     has_outages: bool,
+    has_departures: bool,
     /// Where servers keep their keys.
     scratch: PathBuf,
     shared: Shared,
@@ -117,6 +121,9 @@ impl SimulatedCity {
     pub fn new(settings: &Settings, scratch: &Path) -> Self {
         let mut rng = SplitMix::new(settings.seed);
         let mut options = Options::draw(&mut rng);
+        if settings.has_departures {
+            options.prepare_departures(&mut rng);
+        }
         options.nodes = settings.nodes.unwrap_or(options.nodes);
         options.is_slow = settings.is_slow;
         if settings.has_databases {
@@ -137,11 +144,15 @@ impl SimulatedCity {
             city.shared.instances.install();
             city.ledger.apps = Some(Default::default());
         }
+        if settings.has_departures {
+            city.shared.instances.install();
+            city.shared.databases.install_mariadb();
+        }
         if settings.has_data_faults {
             city.shared.stalls.enable();
         }
         // Simulate no upgrade in runs with databases, because the earlier release does not support them.
-        if !settings.has_databases {
+        if !settings.has_databases && !settings.has_departures {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
         }
         city
@@ -182,6 +193,7 @@ impl SimulatedCity {
             papers,
             upgrade: None,
             has_outages: settings.has_outages,
+            has_departures: settings.has_departures,
             scratch: scratch.to_owned(),
             shared,
             checks: Checks::default(),
@@ -193,8 +205,7 @@ impl SimulatedCity {
 
     /// Runs all phases of the simulation.
     pub fn run(&mut self) -> Verdict {
-        let violation = heads::play(self.seed).err().or_else(|| crate::migration::run(self.seed).err());
-        let violation = violation.or_else(|| self.phases().err());
+        let violation = if self.has_departures { self.play_departures().err() } else { self.phases().err() };
         let net = self.net.lock();
         Verdict {
             violation,
@@ -210,6 +221,9 @@ impl SimulatedCity {
     }
 
     fn phases(&mut self) -> Result<(), Violation> {
+        heads::play(self.seed)?;
+        crate::migration::run(self.seed)?;
+
         self.found()?;
         self.begin_phase(format!("founded: {:?}", self.options), "the city is founded; faults begin");
         let mut faulter = Faulter::new(self.rng.fork());

@@ -20,7 +20,7 @@ use scp_model::{
     database::{Backup, DatabaseStatus, Engine, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     followers::{Asked, Followers, Look, News, ReplicationSpec},
-    op::{EnsureMember, Role},
+    op::{Acks, EnsureMember, Role},
 };
 
 use self::proof::Memory;
@@ -37,6 +37,9 @@ pub struct Databases(Arc<Mutex<Things>>);
 struct Things {
     members: BTreeMap<Key, Member>,
     acknowledged: BTreeMap<ResourceId, BTreeSet<u64>>,
+    /// How often each database has acknowledged a row, also asynchronously, which promises nothing.
+    commits: BTreeMap<ResourceId, u64>,
+    has_mariadb: bool,
     rows: u64,
     stalls: Stalls,
     clocks: BTreeMap<NodeId, Clock>,
@@ -178,6 +181,16 @@ impl Databases {
         members.filter(|(_, nodes)| nodes.len() == 3).collect()
     }
 
+    /// All servers have the second engine from now on. It behaves like the first.
+    pub fn install_mariadb(&self) {
+        self.things().has_mariadb = true;
+    }
+
+    /// A count that rises while the database commits.
+    pub fn commits(&self, database: ResourceId) -> u64 {
+        self.things().commits.get(&database).copied().unwrap_or(0)
+    }
+
     /// How many rows each database that is in use has acknowledged.
     pub fn writes(&self) -> Vec<(ResourceId, u64)> {
         let things = self.things();
@@ -212,9 +225,11 @@ impl Databases {
     pub fn observe(&self, me: NodeId) -> Vec<Fact> {
         let mut things = self.things();
         let members: Vec<Key> = things.members.keys().filter(|(node, _)| *node == me).copied().collect();
+        let mariadb =
+            things.has_mariadb.then(|| Fact::Engine { engine: Engine::Mysql, version: "10.11".into() });
         let facts = members.into_iter().filter_map(|key| things.look(key));
         let engine = Fact::Engine { engine: Engine::Postgres, version: "15".into() };
-        facts.collect::<Vec<_>>().into_iter().chain([engine]).collect()
+        facts.collect::<Vec<_>>().into_iter().chain([engine]).chain(mariadb).collect()
     }
 }
 
@@ -341,7 +356,12 @@ impl Things {
             Some(Asked::Nobody) => true,
             Some(Asked::AnyOf(asked)) => !asked.is_disjoint(holders),
         };
-        if let Some(row) = primary.disk.rows.last().filter(|_| is_safe) {
+        if !is_safe {
+            return;
+        }
+        *self.commits.entry(key.1).or_default() += 1;
+        let is_async = matches!(primary.order.role, Role::Primary { acks: Acks::Primary, .. });
+        if !is_async && let Some(row) = primary.disk.rows.last() {
             self.acknowledged.entry(key.1).or_default().insert(*row);
         }
     }

@@ -35,6 +35,7 @@
 //! cargo xtask sim --seeds 0..400 --databases         long-lived databases, many power cuts, delayed reports
 //! cargo xtask sim --seeds 0..400 --data-faults       the same, with hung processes and damaged database members
 //! cargo xtask sim --seeds 0..400 --apps              pushes, rollbacks, tasks and shares during the faults
+//! cargo xtask sim --seeds 0..200 --departures        each server goes in turn; what stops must be as predicted
 //! cargo xtask sim --seeds 0..200 --slow              slow disks and nodes that stall
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with the nodes' logs, which the build above omits

@@ -69,6 +69,9 @@ struct Flags {
     /// End with a switch that restarts and a cold start, each with one late server
     #[arg(long, requires = "quiet")]
     outages: bool,
+    /// No faults: each of one to five servers goes in turn, and what stops is compared with the prediction
+    #[arg(long, conflicts_with_all = ["two_cities", "quiet", "databases", "data_faults", "apps", "slow"])]
+    departures: bool,
     /// Disks and nodes are also slow
     #[arg(long, conflicts_with = "two_cities")]
     slow: bool,
@@ -143,6 +146,7 @@ impl Flags {
         add("--mutation", self.mutation.clone());
         words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
         words.extend(self.outages.then(|| "--outages".to_owned()));
+        words.extend(self.departures.then(|| "--departures".to_owned()));
         words.extend(self.databases.then(|| "--databases".to_owned()));
         words.extend(self.data_faults.then(|| "--data-faults".to_owned()));
         words.extend(self.apps.then(|| "--apps".to_owned()));
@@ -252,6 +256,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         has_data_faults: flags.data_faults,
         has_apps: flags.apps,
         has_outages: flags.outages,
+        has_departures: flags.departures,
         is_slow: flags.slow,
         aloud: flags.replay,
         record,

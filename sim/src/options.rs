@@ -113,6 +113,16 @@ impl Options {
         self.faults.power += 1;
     }
 
+    /// Makes the city one of one to five servers without faults, on which only the vCPUs for VMs run short.
+    pub fn prepare_departures(&mut self, rng: &mut SplitMix) {
+        self.nodes = *rng.pick(&[1, 2, 2, 3, 3, 3, 4, 4, 5]);
+        self.link.loss_permille = 0;
+        self.faults = Faults::default();
+        self.sizes.segment_bytes = 1 << 20;
+        self.capacity = Resources { vcpus: 1, memory_mib: 16 << 10, disk_mib: 64 << 10 };
+        self.tight = AMPLE;
+    }
+
     /// Draws a city from a seed. Not every run has every kind of fault, because faults that always occur
     /// together hide their individual effects.
     pub fn draw(rng: &mut SplitMix) -> Self {

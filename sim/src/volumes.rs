@@ -112,6 +112,12 @@ impl Volumes {
         })
     }
 
+    /// Number of writes that the volume has acknowledged since its last revert.
+    pub fn acknowledged(&self, volume: ResourceId) -> u64 {
+        let things = self.things();
+        things.acknowledged.get(&things.contents(volume, Epoch(u64::MAX))).copied().unwrap_or(0)
+    }
+
     pub fn epoch_of_copy(&self, me: NodeId, volume: ResourceId) -> Option<Epoch> {
         self.things().copies.get(&(me, volume)).map(|copy| copy.epoch)
     }

@@ -91,7 +91,7 @@ const TRASHED_MAX: usize = 2;
 /// Share of requests for applications, in thousandths. With more, few rollouts would end before the next push.
 const APPS_PERMILLE: u64 = 300;
 /// The image that is always there.
-const IMAGE: ImageId = ImageId::from_u128(1);
+pub(crate) const IMAGE: ImageId = ImageId::from_u128(1);
 
 pub fn register(number: u64) -> ProjectId {
     ProjectId::from_u128(100 + u128::from(number))

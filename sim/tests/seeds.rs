@@ -82,6 +82,11 @@ seeds! { traced, "quic":
 }
 
 #[test]
+fn what_stops_when_a_server_goes_is_what_was_predicted() {
+    simulate(&["--departures", "--seeds", "0..2"]);
+}
+
+#[test]
 fn rollouts_keep_their_promises() {
     simulate(&["--apps", "--seed", "3"]);
 }

@@ -45,7 +45,9 @@ impl AppLaws {
             // the application on purpose.
             let served = before.get(&id).filter(|(generation, _)| *generation == app.resource.generation);
             let could_serve = served.is_some_and(|(_, epochs)| epochs.iter().any(is_well));
-            if could_serve && !live.iter().copied().any(was_healthy) {
+            // A persistent application stops before its successor starts.
+            let overlaps = app.spec.template.local_share().is_none();
+            if could_serve && overlaps && !live.iter().copied().any(was_healthy) {
                 return Err(format!("a rollout took the last healthy instance of {name} away"));
             }
             self.0.insert(id, (app.resource.generation, live.into_iter().filter(is_well).collect()));

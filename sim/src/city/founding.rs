@@ -36,7 +36,11 @@ impl SimulatedCity {
             self.ask(0, command)?;
         }
         self.forgeries()?;
-        let voters = if self.hosts.len() >= 7 { 5 } else { 3 };
+        let voters = match self.hosts.len() {
+            0..3 => 1,
+            3..7 => 3,
+            7.. => 5,
+        };
         self.until("the voters are chosen", |city| {
             let process = city.hosts[0].process().expect("nothing is killed yet");
             let status = process.core.proposer.raft.status().borrow().clone();

@@ -56,7 +56,7 @@ impl SimulatedCity {
         Ok(())
     }
 
-    fn switch_off(&mut self, at: usize) {
+    pub(super) fn switch_off(&mut self, at: usize) {
         self.kill(at);
         self.net.lock().set_kernel_off(self.hosts[at].id, u64::MAX);
         self.hosts[at].world.power_off();
@@ -80,7 +80,7 @@ impl SimulatedCity {
     }
 
     /// Returns the host index and the state of the leader with the highest term.
-    fn current_leader(&self) -> Result<(usize, State), Violation> {
+    pub(super) fn current_leader(&self) -> Result<(usize, State), Violation> {
         let leaders = self.hosts.iter().enumerate().filter_map(|(at, host)| {
             let proposer = &host.process()?.core.proposer;
             let status = proposer.raft.status().borrow().clone();

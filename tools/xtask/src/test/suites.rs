@@ -189,6 +189,7 @@ pub fn seeds() -> Result<Counts> {
     simulate(&["--databases", "--seeds", "0..200"])?;
     simulate(&["--data-faults", "--seeds", "0..200"])?;
     simulate(&["--slow", "--seeds", "0..200"])?;
+    simulate(&["--departures", "--seeds", "0..200"])?;
     simulate(&["--apps", "--seeds", "0..200"])
 }
 

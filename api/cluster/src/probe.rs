@@ -116,6 +116,7 @@ pub enum Outcome {
     CertificateUnfit,
     /// The reports of the pools that have had requests, by name.
     Traffic(BTreeMap<String, Traffic>),
+    Refused(scp_model::verdict::DatabaseRefusal),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

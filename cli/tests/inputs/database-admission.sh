@@ -6,7 +6,7 @@ probed() { curl -s --unix-socket /run/scp/scpd.sock "http://localhost/v1/databas
 is_working() { probed "$1" | jq -e '.state == "working"'; }
 
 # is_down DATABASE CAUSE: waits for that cause, prints it, and keeps it for follow_remedy.
-is_down() { eventually eval "probed $1 | jq -er 'select(.state == \"down\") | .reason' >$1.reason && grep '$2' $1.reason" && cat "$1.reason"; }
+is_down() { eventually eval "probed $1 | jq -er 'select(.state == \"down\") | .reason, .remedy' >$1.reason && grep '$2' $1.reason" && cat "$1.reason"; }
 follow_remedy() { PGPASSWORD=$(cat pg.password) bash -c "$(grep -o 'scpctl .*' "$1.reason")"; }
 
 # take_connections DATABASE: opens sessions until the engine refuses them, and holds them.
@@ -18,7 +18,7 @@ take_connections() {
         (until sleep 300 | client "$1"; do sleep 1; done) >/dev/null 2>&1 &
     done
 }
-release_connections() { kill "$(cat "$1.listener")"; }
+end_connections() { kill "$(cat "$1.listener")"; }
 
 mariadb_superuser() { MYSQL_PWD=$(head -1 "$(mounted my)/../ack-guard") mariadb --skip-ssl -S "$(mounted my)/run/my.sock" -u scp -e "$1"; }
 

@@ -6,7 +6,7 @@
 
 use std::{io, time::Duration};
 
-use scp_model::{Name, op::EnsureMember};
+use scp_model::{Name, op::EnsureMember, verdict::DatabaseRefusal as Refusal};
 use tokio::time::{Instant, sleep};
 
 use crate::engine::Engine;
@@ -26,144 +26,58 @@ pub struct BoundLogin {
     pub schema: Name,
 }
 
-/// Why an engine refuses some of its clients.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Obstacle {
-    NoConnections {
-        max: u64,
-    },
-    OtherPassword {
-        user: String,
-    },
-    /// The user is missing, locked or expired, or has lost an owner's privileges.
-    Disabled {
-        user: String,
-    },
-    UserLimit {
-        user: String,
-    },
-    /// The account at which applications act as this restricted user has got a password.
-    RestrictedPassword {
-        user: String,
-    },
-    Dropped {
-        schema: String,
-    },
-    Closed {
-        schema: String,
-    },
-    SchemaLimit {
-        schema: String,
-    },
-    /// An owner's transactions are read-only by a default of the logical database.
-    ReadOnlySchema {
-        user: String,
-        schema: String,
-    },
-    /// The same, by a default of the user.
-    ReadOnlyUser {
-        user: String,
-        schema: String,
-    },
-}
-
-impl Obstacle {
-    fn refuses(&self, login: &BoundLogin) -> bool {
-        match self {
-            Self::NoConnections { .. } | Self::RestrictedPassword { .. } => true,
-            Self::OtherPassword { user } | Self::Disabled { user } | Self::UserLimit { user } => {
-                user == login.user.as_str()
+impl BoundLogin {
+    fn is_hit_by(&self, refusal: &Refusal) -> bool {
+        let own_user = self.user.as_str();
+        let own_schema = self.schema.as_str();
+        match refusal {
+            Refusal::DiskFull { .. } | Refusal::NoConnections { .. } | Refusal::RestrictedPassword { .. } => {
+                true
             }
-            Self::Dropped { schema } | Self::Closed { schema } | Self::SchemaLimit { schema } => {
-                schema == login.schema.as_str()
+            Refusal::OtherPassword { user } | Refusal::Disabled { user } | Refusal::UserLimit { user } => {
+                user == own_user
             }
-            Self::ReadOnlySchema { user, schema } | Self::ReadOnlyUser { user, schema } => {
-                user == login.user.as_str() && schema == login.schema.as_str()
+            Refusal::Dropped { schema } | Refusal::Closed { schema } | Refusal::SchemaLimit { schema } => {
+                schema == own_schema
             }
-        }
-    }
-
-    /// Whether no owner would choose this.
-    fn is_fault_of_user(&self) -> bool {
-        matches!(self, Self::OtherPassword { .. } | Self::Disabled { .. } | Self::UserLimit { .. })
-    }
-
-    /// The cause, and the command that ends it.
-    fn describe(&self, order: &EnsureMember) -> String {
-        let name = order.name();
-        let restart = format!("scpctl db restart {name}");
-        let writable = "-c 'SET default_transaction_read_only = off'";
-        match self {
-            Self::NoConnections { max } => {
-                let more =
-                    (max * 2).min(order.resources.memory_mib / CONNECTION_MIB_MIN).min(CONNECTIONS_MAX);
-                let remedy = if more > *max {
-                    format!("To allow more: scpctl db set {name} max_connections={more}")
-                } else {
-                    format!("To end them: {restart}")
-                };
-                format!("all {max} of its connections are taken. {remedy}")
+            Refusal::ReadOnlySchema { user, schema } | Refusal::ReadOnlyUser { user, schema } => {
+                user == own_user && schema == own_schema
             }
-            Self::OtherPassword { user } | Self::RestrictedPassword { user } => {
-                format!(
-                    "the password of its user {user} was changed inside the engine. To set it back: {restart}"
-                )
-            }
-            Self::Disabled { user } => {
-                format!("its user {user} was disabled inside the engine. To enable it: {restart}")
-            }
-            Self::UserLimit { user } => {
-                format!(
-                    "its user {user} has reached a connection limit that was set inside the engine. To remove the limit: {restart}"
-                )
-            }
-            Self::Dropped { schema } => {
-                format!(
-                    "its inner database {schema} was dropped. See how far its backups reach: scpctl db show {name}"
-                )
-            }
-            Self::Closed { schema } => {
-                format!(
-                    "its inner database {schema} was closed to connections inside the engine. To open it again: {restart}"
-                )
-            }
-            Self::SchemaLimit { schema } => format!(
-                "its inner database {schema} has reached its own connection limit. To remove the limit, once a connection is free: \
-                 scpctl db connect {name} --database {schema} -- -c 'ALTER DATABASE \"{schema}\" CONNECTION LIMIT -1'"
-            ),
-            Self::ReadOnlySchema { schema, .. } => format!(
-                "its inner database {schema} was made read-only. To allow writes again: scpctl db connect {name} --database {schema} -- \
-                 {writable} -c 'ALTER DATABASE \"{schema}\" RESET default_transaction_read_only'"
-            ),
-            Self::ReadOnlyUser { user, schema } => format!(
-                "its user {user} was made read-only. To allow writes again: scpctl db connect {name} --database {schema} --user {user} -- \
-                 {writable} -c 'SET ROLE NONE' \
-                 -c 'ALTER ROLE SESSION_USER IN DATABASE \"{schema}\" SET default_transaction_read_only = off'"
-            ),
         }
     }
 }
 
-/// The obstacle that counts as an outage. With `bound` applications, only their logins count. Otherwise the clients are unknown, and
+/// The refusal of an engine whose `max` connections are all taken.
+pub(crate) fn no_connections(max: u64, order: &EnsureMember) -> Refusal {
+    let allowed = (order.resources.memory_mib / CONNECTION_MIB_MIN).min(CONNECTIONS_MAX);
+    Refusal::NoConnections { max, allowed }
+}
+
+/// Whether no owner would choose this.
+fn is_fault_of_user(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::OtherPassword { .. } | Refusal::Disabled { .. } | Refusal::UserLimit { .. })
+}
+
+/// The refusal that counts as an outage. With `bound` applications, only their logins count. Otherwise the clients are unknown, and
 /// may use any of the `possible` logins.
-fn outage<'a>(
-    obstacles: &'a [Obstacle],
-    bound: &[BoundLogin],
-    possible: &[BoundLogin],
-) -> Option<&'a Obstacle> {
-    let obstacle_of = |login: &BoundLogin| obstacles.iter().find(|obstacle| obstacle.refuses(login));
+fn outage<'a>(refusals: &'a [Refusal], bound: &[BoundLogin], possible: &[BoundLogin]) -> Option<&'a Refusal> {
+    let refusal_of = |login: &BoundLogin| refusals.iter().find(|refusal| login.is_hit_by(refusal));
     if !bound.is_empty() {
-        return bound.iter().find_map(obstacle_of);
+        return bound.iter().find_map(refusal_of);
     }
 
-    if possible.iter().all(|login| obstacle_of(login).is_some()) {
-        return obstacle_of(possible.first()?);
+    if possible.iter().all(|login| refusal_of(login).is_some()) {
+        return refusal_of(possible.first()?);
     }
-    obstacles.iter().find(|obstacle| obstacle.is_fault_of_user())
+    refusals.iter().find(|refusal| is_fault_of_user(refusal))
 }
 
-/// Fails if clients are refused for [`REFUSED_FOR`]. The engine must have applied `order`.
-pub(crate) async fn check(engine: &dyn Engine, order: &EnsureMember, bound: &[BoundLogin]) -> io::Result<()> {
+/// Returns a refusal that lasts for [`REFUSED_FOR`]. The engine must have applied `order`.
+pub(crate) async fn check(
+    engine: &dyn Engine,
+    order: &EnsureMember,
+    bound: &[BoundLogin],
+) -> io::Result<Option<Refusal>> {
     let mut possible = Vec::new();
     for user in order.users.keys() {
         possible.extend(
@@ -173,10 +87,10 @@ pub(crate) async fn check(engine: &dyn Engine, order: &EnsureMember, bound: &[Bo
 
     let started_at = Instant::now();
     loop {
-        let obstacles = engine.obstacles(order).await?;
-        let Some(obstacle) = outage(&obstacles, bound, &possible) else { return Ok(()) };
+        let refusals = engine.refusals(order).await?;
+        let Some(refusal) = outage(&refusals, bound, &possible) else { return Ok(None) };
         if started_at.elapsed() >= REFUSED_FOR {
-            return Err(io::Error::other(obstacle.describe(order)));
+            return Ok(Some(refusal.clone()));
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -191,27 +105,27 @@ mod tests {
     }
 
     #[test]
-    fn an_obstacle_is_an_outage_only_if_it_refuses_the_likely_clients() {
+    fn a_refusal_is_an_outage_only_if_it_refuses_the_likely_clients() {
         let possible =
             [login("app", "shop"), login("app", "old"), login("reports", "shop"), login("reports", "old")];
         let cases = [
-            (Obstacle::NoConnections { max: 50 }, true, true),
-            (Obstacle::OtherPassword { user: "app".into() }, true, true),
-            (Obstacle::Disabled { user: "reports".into() }, false, true),
-            (Obstacle::Closed { schema: "shop".into() }, true, false),
-            (Obstacle::Dropped { schema: "old".into() }, false, false),
-            (Obstacle::ReadOnlySchema { user: "app".into(), schema: "shop".into() }, true, false),
-            (Obstacle::ReadOnlyUser { user: "reports".into(), schema: "shop".into() }, false, false),
+            (Refusal::NoConnections { max: 50, allowed: 100 }, true, true),
+            (Refusal::OtherPassword { user: "app".into() }, true, true),
+            (Refusal::Disabled { user: "reports".into() }, false, true),
+            (Refusal::Closed { schema: "shop".into() }, true, false),
+            (Refusal::Dropped { schema: "old".into() }, false, false),
+            (Refusal::ReadOnlySchema { user: "app".into(), schema: "shop".into() }, true, false),
+            (Refusal::ReadOnlyUser { user: "reports".into(), schema: "shop".into() }, false, false),
         ];
 
-        for (obstacle, with_application, without) in cases {
-            let obstacles = [obstacle];
+        for (refusal, with_application, without) in cases {
+            let refusals = [refusal];
             assert_eq!(
-                outage(&obstacles, &possible[..1], &possible).is_some(),
+                outage(&refusals, &possible[..1], &possible).is_some(),
                 with_application,
-                "{obstacles:?}"
+                "{refusals:?}"
             );
-            assert_eq!(outage(&obstacles, &[], &possible).is_some(), without, "{obstacles:?}");
+            assert_eq!(outage(&refusals, &[], &possible).is_some(), without, "{refusals:?}");
         }
     }
 }

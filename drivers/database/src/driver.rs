@@ -29,6 +29,7 @@ use scp_model::{
 use scp_model::{
     database::{Database, fetched::DatabaseDescription, upgrade::Period},
     keys::KeyName,
+    verdict::DatabaseRefusal,
 };
 use scp_sandbox::Sandboxes;
 use tokio::{
@@ -238,9 +239,9 @@ impl Databases {
         engine.ok_or_else(|| io::Error::other("it does not run yet"))
     }
 
-    /// Checks that the primary on this node admits its clients, among them the `bound` applications, and commits a write as a client
-    /// would. It takes up to 30 seconds, and may be cancelled.
-    pub async fn probe(&self, id: ResourceId, bound: &[BoundLogin]) -> io::Result<()> {
+    /// Commits a write at the primary on this node, and returns why it refuses its clients or the `bound` applications, if it
+    /// does. It takes up to 30 seconds, and may be cancelled.
+    pub async fn probe(&self, id: ResourceId, bound: &[BoundLogin]) -> io::Result<Option<DatabaseRefusal>> {
         let engine = self.running_engine(id)?;
         let epochs = (id, Epoch(0))..=(id, Epoch(u64::MAX));
         let member = self.members().range(epochs).next_back().map(|(_, running)| {
@@ -249,11 +250,8 @@ impl Databases {
         let (probe, order, run) = member.ok_or_else(|| io::Error::other("it does not run yet"))?;
 
         // The test write is small enough for a disk on which ordinary writes fail.
-        let usage = DiskUsage::of(&self.config.paths.mounted(id))?;
-        if usage.is_full()
-            && let Some(why) = usage.warning(&order)
-        {
-            return Err(io::Error::other(why));
+        if let Some(full) = DiskUsage::of(&self.config.paths.mounted(id))?.refusal(&order) {
+            return Ok(Some(full));
         }
 
         // Until the member has applied a change, its accounts differ from the order.
@@ -262,7 +260,7 @@ impl Databases {
             MemberRun::Serving { settled, .. } if settled == order.generation
         );
         let admitted =
-            async { if is_applied { admission::check(&*engine, &order, bound).await } else { Ok(()) } };
+            async { if is_applied { admission::check(&*engine, &order, bound).await } else { Ok(None) } };
         let (written, admitted) = tokio::join!(probe.commit(engine.clone()), admitted);
         written.and(admitted)
     }

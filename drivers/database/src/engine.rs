@@ -30,6 +30,7 @@ use scp_model::{
     },
     followers::Asked,
     op::EnsureMember,
+    verdict::DatabaseRefusal,
 };
 use scp_sandbox::Sandboxes;
 use sha2::{Digest as _, Sha256};
@@ -367,7 +368,7 @@ pub(crate) trait Engine: BackupSource {
     /// Commits a write as a client would, through a socket that leads to the primary.
     async fn write_probe(&self, socket: &Path) -> io::Result<()>;
     /// Why a primary that has applied `asked` refuses some of its clients.
-    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>>;
+    async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>>;
     /// How many commits of clients have waited for a replica for more than a second.
     async fn waiting_commits(&self) -> io::Result<u64>;
     /// The engine's current activity, without disk usage.

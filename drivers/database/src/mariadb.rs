@@ -54,6 +54,7 @@ use scp_model::{
     database::{Activity, Position},
     followers::Asked,
     op::EnsureMember,
+    verdict::DatabaseRefusal,
 };
 use tokio::{
     task::JoinHandle,
@@ -386,8 +387,8 @@ impl Engine for MariaDb {
         self.commit_probe(socket).await
     }
 
-    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>> {
-        self.find_obstacles(asked).await
+    async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>> {
+        self.find_refusals(asked).await
     }
 
     async fn waiting_commits(&self) -> io::Result<u64> {

@@ -37,6 +37,7 @@ use scp_model::{
     database::{Activity, Position, RowSecurity},
     followers::Asked,
     op::EnsureMember,
+    verdict::DatabaseRefusal,
 };
 use tokio::{
     sync::{Mutex, OnceCell, watch},
@@ -400,8 +401,8 @@ impl Engine for Postgres {
         self.commit_probe(socket).await
     }
 
-    async fn obstacles(&self, asked: &EnsureMember) -> io::Result<Vec<crate::admission::Obstacle>> {
-        self.find_obstacles(asked).await
+    async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>> {
+        self.find_refusals(asked).await
     }
 
     async fn waiting_commits(&self) -> io::Result<u64> {

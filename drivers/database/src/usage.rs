@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use scp_model::op::EnsureMember;
+use scp_model::{op::EnsureMember, verdict::DatabaseRefusal};
 
 const WARN_PERCENT: u64 = 80;
 /// Usage at which a disk counts as full. The remaining space is enough to flush memory, and to grow the disk.
@@ -20,6 +20,13 @@ impl DiskUsage {
 
     pub(crate) fn is_full(&self) -> bool {
         self.percent >= FULL_PERCENT
+    }
+
+    pub(crate) fn refusal(&self, order: &EnsureMember) -> Option<DatabaseRefusal> {
+        self.is_full().then_some(DatabaseRefusal::DiskFull {
+            percent: self.percent,
+            disk_mib: order.resources.disk_mib,
+        })
     }
 
     pub(crate) fn warning(&self, order: &EnsureMember) -> Option<String> {

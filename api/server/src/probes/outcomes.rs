@@ -156,6 +156,7 @@ impl Outcomes {
             (Target::Visit { host: Some(host), .. }, Outcome::CertificateUnfit) => {
                 Finding::Failed(Cause::CertificateUnfit { host: host.clone() })
             }
+            (_, Outcome::Refused(refusal)) => Finding::Failed(Cause::DatabaseRefuses(refusal.clone())),
             (_, Outcome::Maintenance) => Finding::Failed(Cause::Maintenance),
             (_, Outcome::Failed(why)) => Finding::Failed(Cause::Check(why.clone())),
             (_, Outcome::Unknown(why)) => Finding::Unknown(Cause::Check(why.clone())),

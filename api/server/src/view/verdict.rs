@@ -1,6 +1,6 @@
 //! API view of a service's verdict: its cause and its next step in words.
 
-use scp_model::verdict::{Cause, ServiceKind, Step, Verdict};
+use scp_model::verdict::{DatabaseRefusal, ServiceKind, Step, Verdict};
 
 use super::Names;
 use crate::{probes::Service, v1};
@@ -13,10 +13,7 @@ pub(crate) fn result(service: &Service, verdict: &Verdict, names: Names) -> v1::
     result.needs_upgrade = cause.is_old_release();
     result.cause = cause.code().to_owned();
     result.reason = names.words(&cause.english()).to_owned();
-    result.remedy = match own_command(cause).filter(|_| names == Names::Told) {
-        Some(command) => format!("Do this next: {command}"),
-        None => remedy(&cause.step(), service.kind, &service.id, names),
-    };
+    result.remedy = remedy(&cause.step(), service.kind, &service.id, names);
     result
 }
 
@@ -32,15 +29,6 @@ pub(crate) fn bare_result(state: v1::ServiceState) -> v1::ProbeResult {
     }
 }
 
-/// The command with which a driver has ended its report.
-fn own_command(cause: &Cause) -> Option<&str> {
-    match cause {
-        Cause::Check(words) => words.rfind(": scpctl ").map(|at| &words[at + ": ".len()..]),
-        Cause::Dependency { cause, .. } => own_command(cause),
-        _ => None,
-    }
-}
-
 /// Words a step. Its command has the service's id, because unlike a name that works from any project.
 fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
     match step {
@@ -50,6 +38,7 @@ fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
         Step::StartServer(server) => format!("Start {server}, or wait for the failover: scpctl status"),
         Step::FinishUpgrade => "Finish the upgrade. See each server's release: scpctl node list".into(),
         Step::Enlarge { to_mib } => format!("Enlarge it: scpctl share resize {id} {to_mib}MiB"),
+        Step::AdmitClients(refusal) => admission(refusal, id, names),
         Step::OpenPort(port) => format!(
             "Let the firewalls admit visitors and the other servers to TCP port {port}. See a server's rules on it: nft list ruleset"
         ),
@@ -66,6 +55,43 @@ fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
             format!("End the maintenance in the application itself. See its log: scpctl app logs {id}")
         }
         Step::Of { kind, id, step } => remedy(step, *kind, id, names),
+    }
+}
+
+fn admission(refusal: &DatabaseRefusal, id: &str, names: Names) -> String {
+    use DatabaseRefusal as Refusal;
+
+    let restart = format!("scpctl db restart {id}");
+    let writable = "-c 'SET default_transaction_read_only = off'";
+    match refusal {
+        Refusal::DiskFull { disk_mib, .. } => {
+            format!("Enlarge it: scpctl db resize {id} --storage {}MiB", 2 * disk_mib)
+        }
+        Refusal::NoConnections { max, allowed } if allowed > max => {
+            format!("To allow more: scpctl db set {id} max_connections={}", (2 * max).min(*allowed))
+        }
+        Refusal::NoConnections { .. } => format!("To end them: {restart}"),
+        Refusal::OtherPassword { .. } | Refusal::RestrictedPassword { .. } => {
+            format!("To set it back: {restart}")
+        }
+        Refusal::Disabled { .. } => format!("To enable it: {restart}"),
+        Refusal::UserLimit { .. } => format!("To remove the limit: {restart}"),
+        Refusal::Closed { .. } => format!("To open it again: {restart}"),
+        Refusal::Dropped { .. } => format!("See how far its backups reach: scpctl db show {id}"),
+        // The remaining commands contain a project's names.
+        _ if names != Names::Told => inspection(ServiceKind::Database, id),
+        Refusal::SchemaLimit { schema } => format!(
+            "To remove the limit, once a connection is free: scpctl db connect {id} --database {schema} -- \
+             -c 'ALTER DATABASE \"{schema}\" CONNECTION LIMIT -1'"
+        ),
+        Refusal::ReadOnlySchema { schema, .. } => format!(
+            "To allow writes again: scpctl db connect {id} --database {schema} -- {writable} \
+             -c 'ALTER DATABASE \"{schema}\" RESET default_transaction_read_only'"
+        ),
+        Refusal::ReadOnlyUser { user, schema } => format!(
+            "To allow writes again: scpctl db connect {id} --database {schema} --user {user} -- {writable} -c 'SET ROLE NONE' \
+             -c 'ALTER ROLE SESSION_USER IN DATABASE \"{schema}\" SET default_transaction_read_only = off'"
+        ),
     }
 }
 

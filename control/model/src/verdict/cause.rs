@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{
-    ServiceKind, ServiceState,
+    DatabaseRefusal, ServiceKind, ServiceState,
     traffic::{Failing, Fault},
 };
 use crate::{Name, message};
@@ -18,6 +18,7 @@ pub enum Cause {
     /// The application has no healthy instance, with the reason if one is known.
     NoInstance(Option<String>),
     NoMember,
+    DatabaseRefuses(DatabaseRefusal),
     ShareFull {
         volume_mib: u64,
     },
@@ -82,6 +83,8 @@ pub enum Step {
     Enlarge {
         to_mib: u64,
     },
+    /// End this refusal.
+    AdmitClients(DatabaseRefusal),
     OpenPort(u16),
     CheckNetwork(String),
     ReplaceCertificate {
@@ -107,6 +110,7 @@ impl Cause {
             Self::OldRelease(_) => "old_release",
             Self::NoInstance(_) => "no_instance",
             Self::NoMember => "no_member",
+            Self::DatabaseRefuses(_) => "database_refuses",
             Self::ShareFull { .. } | Self::NoInode { .. } => "share_full",
             Self::PortBlocked { .. } => "port_blocked",
             Self::RouterCutOff(_) => "router_cut_off",
@@ -124,6 +128,7 @@ impl Cause {
         match self {
             Self::Check(_) | Self::NoMember | Self::Requests(_) => Step::Inspect,
             Self::ServerDown(server) => Step::StartServer(server.clone()),
+            Self::DatabaseRefuses(refusal) => Step::AdmitClients(refusal.clone()),
             Self::OldRelease(_) => Step::FinishUpgrade,
             Self::NoInstance(_) => Step::ExplainInstances,
             Self::ShareFull { volume_mib } | Self::NoInode { volume_mib } => {
@@ -181,6 +186,7 @@ impl Cause {
             Self::Check(_)
             | Self::NoInstance(_)
             | Self::NoMember
+            | Self::DatabaseRefuses(_)
             | Self::RouterCutOff(_)
             | Self::Requests(_) => true,
             Self::Dependency { cause, .. } => cause.follows_from_pause(),
@@ -205,6 +211,7 @@ impl Cause {
             Self::OldRelease(server) => format!("{server} runs a release that cannot probe services"),
             Self::NoInstance(None) => "it has no healthy instance".into(),
             Self::NoInstance(Some(why)) => format!("it has no healthy instance: {why}"),
+            Self::DatabaseRefuses(refusal) => refusal.english(),
             Self::NoMember => message::no_healthy_member().english(),
             Self::ShareFull { .. } => "its file system is full".into(),
             Self::NoInode { .. } => "its file system has no free inode".into(),

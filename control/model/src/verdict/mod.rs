@@ -11,13 +11,17 @@
 //! The worst state wins. Among equals the first finding does, so a cause is reported instead of its effect.
 
 mod cause;
+mod database;
 pub mod redirects;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
 
-pub use self::cause::{Cause, Planned, Step};
 use self::traffic::Traffic;
+pub use self::{
+    cause::{Cause, Planned, Step},
+    database::DatabaseRefusal,
+};
 use crate::{Name, Timestamp};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

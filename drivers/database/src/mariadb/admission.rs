@@ -2,17 +2,17 @@
 
 use std::io;
 
-use scp_model::op::EnsureMember;
+use scp_model::{op::EnsureMember, verdict::DatabaseRefusal as Refusal};
 
 use super::{
     MariaDb,
     client::{Line, column},
     users::{Account, RESTRICTED, pattern},
 };
-use crate::{admission::Obstacle, reach::RESTRICTED_SOURCE};
+use crate::{admission::no_connections, reach::RESTRICTED_SOURCE};
 
 impl MariaDb {
-    pub(super) async fn find_obstacles(&self, order: &EnsureMember) -> io::Result<Vec<Obstacle>> {
+    pub(super) async fn find_refusals(&self, order: &EnsureMember) -> io::Result<Vec<Refusal>> {
         // Each result is recognised by the names of its columns. `Threads_connected` omits the reserved port.
         let query = format!(
             "SELECT @@max_connections AS max; SHOW GLOBAL STATUS LIKE 'Threads_connected'; SHOW DATABASES; SHOW PROCESSLIST;
@@ -26,25 +26,25 @@ impl MariaDb {
             text.parse::<u64>().map_err(io::Error::other)
         };
 
-        let mut obstacles = Vec::new();
+        let mut refusals = Vec::new();
         let max = number("max")?;
         if number("Value")? >= max {
-            obstacles.push(Obstacle::NoConnections { max });
+            refusals.push(no_connections(max, order));
         }
         for (user, stored) in &order.users {
-            obstacles.extend(obstacle_of_user(&lines, order, user.as_str(), stored));
+            refusals.extend(refusal_of_user(&lines, order, user.as_str(), stored));
         }
         for line in lines_with(&lines, "host", &RESTRICTED_SOURCE.to_string()) {
             if Account(column(line, "json")).has_password() {
-                obstacles.push(Obstacle::RestrictedPassword { user: column(line, "account").into() });
+                refusals.push(Refusal::RestrictedPassword { user: column(line, "account").into() });
             }
         }
         for schema in &order.schemas {
             if lines_with(&lines, "Database", schema.as_str()).next().is_none() {
-                obstacles.push(Obstacle::Dropped { schema: schema.to_string() });
+                refusals.push(Refusal::Dropped { schema: schema.to_string() });
             }
         }
-        Ok(obstacles)
+        Ok(refusals)
     }
 }
 
@@ -52,10 +52,10 @@ fn lines_with<'a>(lines: &'a [Line], name: &'a str, value: &'a str) -> impl Iter
     lines.iter().filter(move |line| column(line, name) == value)
 }
 
-fn obstacle_of_user(lines: &[Line], order: &EnsureMember, name: &str, stored: &str) -> Option<Obstacle> {
+fn refusal_of_user(lines: &[Line], order: &EnsureMember, name: &str, stored: &str) -> Option<Refusal> {
     let user = name.to_owned();
     let Some(line) = lines_with(lines, "account", name).find(|line| column(line, "host") == "%") else {
-        return Some(Obstacle::Disabled { user });
+        return Some(Refusal::Disabled { user });
     };
     let account = Account(column(line, "json"));
 
@@ -67,10 +67,10 @@ fn obstacle_of_user(lines: &[Line], order: &EnsureMember, name: &str, stored: &s
     let sessions = lines_with(lines, "User", name).count();
 
     if account.is_disabled() || !has_grants {
-        Some(Obstacle::Disabled { user })
+        Some(Refusal::Disabled { user })
     } else if !account.has_passwords(stored) {
-        Some(Obstacle::OtherPassword { user })
+        Some(Refusal::OtherPassword { user })
     } else {
-        account.connections_max().is_some_and(|max| sessions >= max).then_some(Obstacle::UserLimit { user })
+        account.connections_max().is_some_and(|max| sessions >= max).then_some(Refusal::UserLimit { user })
     }
 }

@@ -113,6 +113,7 @@ fn is_failure(outcome: &Outcome) -> bool {
     matches!(
         outcome,
         Outcome::Failed(_)
+            | Outcome::Refused(_)
             | Outcome::Maintenance
             | Outcome::Blocked { .. }
             | Outcome::CertificateExpired

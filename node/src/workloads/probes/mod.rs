@@ -13,7 +13,7 @@ use scp_cluster::{
     requests::RunProbes,
 };
 use scp_database::BoundLogin;
-use scp_model::{Fact, VmId, fact::RunState, verdict::redirects::Trail};
+use scp_model::{Fact, Level, VmId, fact::RunState, verdict::redirects::Trail};
 use scp_state::State;
 
 pub use self::cache::ProbeCache;
@@ -37,7 +37,14 @@ pub(crate) async fn answer(
         };
         cache.outcome(target, request.recency, probe)
     });
-    join_all(outcomes.collect::<Vec<_>>()).await
+    let outcomes = join_all(outcomes.collect::<Vec<_>>()).await;
+
+    let readable = |outcome| match outcome {
+        // Release 0.4 cannot read this variant.
+        Outcome::Refused(refusal) if state.level < Level::FIFTH => Outcome::Failed(refusal.english()),
+        other => other,
+    };
+    outcomes.into_iter().map(readable).collect()
 }
 
 /// The logins of the applications that are bound to the target, if that is a database.
@@ -78,7 +85,8 @@ async fn run(
         ),
         Target::Worker(instance) => apps()?.probe_worker(instance).await?,
         Target::Database(id) => {
-            engines.databases.as_ref().context("its server has no databases")?.probe(id, bound).await?
+            let databases = engines.databases.as_ref().context("its server has no databases")?;
+            return Ok(databases.probe(id, bound).await?.map_or(Outcome::Passed, Outcome::Refused));
         }
         Target::Volume(id) => {
             engines.volumes.as_ref().context("its server has no volumes")?.probe(id).await?

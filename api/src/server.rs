@@ -6,7 +6,7 @@ use axum::Router;
 use scp_cluster::Cluster;
 pub use scp_server::{
     Action, Bundle, Claims, Code, Denial, FromCity, Identity, Options, PasswordCost, Scope, TOKEN_CHARACTERS,
-    Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, seen_here,
+    Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, seen_here, slots,
     staff::StaffLogins,
     view::{
         device as device_view,

@@ -45,7 +45,7 @@ struct Ledger {
 }
 
 #[derive(Clone)]
-pub(crate) struct Slots {
+pub struct Slots {
     total: u64,
     ledger: watch::Sender<Ledger>,
 }
@@ -59,7 +59,7 @@ pub struct Slot {
 
 impl Slots {
     /// Slots of which one holder can have `most`. A third more are kept for the others.
-    pub(crate) fn new(most: usize) -> Self {
+    pub fn new(most: usize) -> Self {
         Self { total: fair::total_for(most as u64), ledger: watch::Sender::default() }
     }
 
@@ -77,12 +77,12 @@ impl Slots {
         Slot { slots: self.clone(), holder, amount: 0 }
     }
 
-    pub(crate) fn try_take(&self, holder: Holder) -> Option<Slot> {
+    pub fn try_take(&self, holder: Holder) -> Option<Slot> {
         let mut slot = self.empty(holder);
         slot.try_grow(1).then_some(slot)
     }
 
-    pub(crate) async fn take(&self, holder: Holder) -> Slot {
+    pub async fn take(&self, holder: Holder) -> Slot {
         let mut releases = self.ledger.subscribe();
         loop {
             if let Some(slot) = self.try_take(holder) {

@@ -137,8 +137,11 @@ pub(crate) async fn delete_project_file(
         archive.ok_or_else(|| Problem::not_found("file", &id).remedy(format!("See them: {list}")))?;
     let shown = view::files::of_project(&call.state, project.id).into_iter().find(|file| file.id == id);
     if shown.as_ref().is_some_and(|file| file.is_needed) {
-        return Err(Problem::new(Code::InUse, "a current release or a running operation needs this file")
-            .remedy(format!("See them: {list}")));
+        return Err(Problem::new(
+            Code::InUse,
+            "a current release, the trash or a running operation needs this file",
+        )
+        .remedy(format!("See them: {list}")));
     }
     let is_own = matches!(&call.identity, Identity::User { id, .. } if archive.uploaded_by == Some(*id));
     if !is_own && shown.is_some_and(|file| file.releases.is_empty()) {

@@ -183,6 +183,11 @@ impl Verified {
         self.identities.get(&item.path()).map_or(0, |it| it.size_bytes)
     }
 
+    /// What all its files would count against a disk quota.
+    pub fn files_mib(&self) -> u64 {
+        self.identities.values().map(|file| file.size_bytes.div_ceil(1 << 20)).sum()
+    }
+
     /// The path of a file that has not changed since it was verified.
     pub fn file(&self, item: Item<'_>) -> Result<PathBuf> {
         let name = item.path();

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
+use scp_api::server::slots::Slots;
 use scp_backup::engine::{Backup, DiskSource, DiskView};
 use scp_client::{
     problem::Code,
@@ -27,14 +28,14 @@ use scp_workflow::backup_files::{
 use tokio::{
     io::{AsyncWriteExt, BufReader, DuplexStream},
     net::UnixStream,
-    sync::{Notify, Semaphore, mpsc},
+    sync::{Notify, mpsc},
     time::timeout,
 };
 
 use super::{Backups, about::SETTINGS, connect::Connection};
 use crate::jobs::JobSandboxes;
 
-/// Maximum concurrent jobs that read files from backups. Each has a restic process, a sandbox and an overlay
+/// Maximum concurrent jobs of one project that read files from backups. Each has a restic process, a sandbox and an overlay
 /// in memory.
 const JOBS_MAX: usize = 2;
 pub const BUFFER_BYTES: usize = 256 << 10;
@@ -45,7 +46,7 @@ const STALL_MAX: Duration = Duration::from_secs(900);
 pub struct FileReader {
     backups: Backups,
     jobs: Option<Arc<JobSandboxes>>,
-    places: Semaphore,
+    places: Slots,
 }
 
 struct Volumes<'a> {
@@ -65,7 +66,7 @@ impl DiskSource for Volumes<'_> {
 
 impl FileReader {
     pub(crate) fn new(backups: Backups, jobs: Option<Arc<JobSandboxes>>) -> Self {
-        Self { backups, jobs, places: Semaphore::new(JOBS_MAX) }
+        Self { backups, jobs, places: Slots::new(JOBS_MAX) }
     }
 
     /// Starts reading files from a backup, and returns the stream of encoded response frames. The caller has
@@ -85,11 +86,17 @@ impl FileReader {
     /// Reads the requested files and sends them to `frames`. Returns the final record of the response, which the caller sends.
     async fn read(&self, request: &FilesRequest, frames: &mpsc::Sender<Frame>) -> Result<FileRecord> {
         let jobs = self.jobs.as_ref().context("this server runs no jobs")?;
-        if self.places.available_permits() == 0 {
-            let text = "Waiting for other restores of files on the server.".to_owned();
-            frames.send(FileRecord::Note { text }.into()).await?;
-        }
-        let (_place, progress) = (self.places.acquire().await?, Notify::new());
+        let holder = request.repository.project.into();
+        let _place = match self.places.try_take(holder) {
+            Some(place) => place,
+            None => {
+                let text = "Waiting for other restores of files on the server.".to_owned();
+                frames.send(FileRecord::Note { text }.into()).await?;
+                self.places.take(holder).await
+            }
+        };
+
+        let progress = Notify::new();
         let (volumes, disks) = self.open_volumes(request, &progress).await?;
         let (first, backup) = volumes.opened.first().context("its volumes had never been written")?;
         let shares = match request.object.kind {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use scp_api::server::slots::Slots;
 use scp_host::outbound::{self, Request, Url, refuse};
 use scp_model::{Epoch, ResourceId, app::InstanceKey, outbound::OutboundProxy};
 use scp_state::State;
@@ -22,7 +23,7 @@ use tokio::{
 use super::Applications;
 use crate::machine::Published;
 
-/// Connection limit for all builds of a node. It bounds the descriptors that they take from `scpd`.
+/// Connection limit for the builds of one project. It bounds the descriptors that they take from `scpd`.
 const CONNECTIONS_MAX: usize = 384;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of a DNS lookup. Behind a proxy, servers often cannot resolve public names.
@@ -31,23 +32,32 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const ANYWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 pub(super) async fn serve(listener: UnixListener, apps: Arc<Applications>, published: Published) {
+    let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
         let Ok((client, _)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        connections.spawn(forward(client, apps.clone(), published.clone()));
+        connections.spawn(forward(client, slots.clone(), apps.clone(), published.clone()));
         while connections.try_join_next().is_some() {}
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
     }
 }
 
-async fn forward(mut client: UnixStream, apps: Arc<Applications>, published: Published) -> io::Result<()> {
+async fn forward(
+    mut client: UnixStream,
+    slots: Slots,
+    apps: Arc<Applications>,
+    published: Published,
+) -> io::Result<()> {
     let app = ResourceId::from_u128(client.read_u128().await?);
     let build = InstanceKey { app, epoch: Epoch(client.read_u64().await?) };
+    let project = published.state().app(app).and_then(|known| known.resource.project);
+    let Some(_slot) = slots.try_take(project.into()) else {
+        return refuse(&mut client, 503, "the project's builds have too many connections on this server")
+            .await;
+    };
+
     let mut request = Request::read(&mut client).await?;
     let Some(proxy) = outbound::proxy() else {
         return refuse(&mut client, 502, "the outbound proxy was removed").await;

@@ -9,7 +9,7 @@ use super::{Args, Import, MARK_CHARACTERS, Report, found};
 use crate::{
     app::App,
     commands::exit::{
-        description::{self, Description, Item},
+        description::{self, Item},
         verify::Verified,
     },
     error::{CliError, Exit, Result},
@@ -22,7 +22,8 @@ fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
 }
 
 /// Creates the project with the exported quota and policy.
-async fn create(args: &Args, source: &Description, name: &str, app: &App) -> Result<v1::Project> {
+async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result<v1::Project> {
+    let source = &export.description;
     let (client, quota) = (app.client().await?, &source.project.quota);
     let department = match &args.department {
         Some(given) => Some(given.clone()),
@@ -32,7 +33,8 @@ async fn create(args: &Args, source: &Description, name: &str, app: &App) -> Res
         vms: Some(quota.vms),
         vcpus: Some(quota.vcpus),
         memory_mib: Some(quota.memory_mib),
-        disk_mib: Some(quota.disk_mib),
+        // The uploaded files count beside the volumes and databases that are made from them.
+        disk_mib: Some(quota.disk_mib.max(source.project.usage.resources.disk_mib + export.files_mib())),
         // Count volumes towards the image quota too, because each volume's data is uploaded as an image.
         images: Some(quota.images.max((source.images.len() + source.volumes.len()) as u64)),
         keypairs: Some(quota.keypairs),
@@ -81,7 +83,7 @@ impl<'a> Import<'a> {
         let qualified = args.department.as_ref().map_or_else(|| name.into(), |it| format!("{it}/{name}"));
         let project = match found(client.get_project(&qualified).await)? {
             Some(project) => project,
-            None => create(args, source, name, app).await?,
+            None => create(args, export, name, app).await?,
         };
         if project.id == source.project.id {
             return Err(CliError::new(

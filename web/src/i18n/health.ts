@@ -31,19 +31,21 @@ export const SERVICE_KINDS = [
   ["databases", "Databases"],
   ["shares", "Shares"],
   ["vms", "VMs"],
+  ["load_balancers", "Load balancers"],
 ] as const;
 
 /** The answer to "do my services work?". A city of an earlier release has only its grade. */
 export function verdict({ services, health }: Api["Status"]): { text: string; tone: Tone } {
   if (!services) return { text: `${t(HEALTH[health].label)}.`, tone: HEALTH[health].tone };
-  const sum = (key: "working" | "down" | "total") => SERVICE_KINDS.reduce((all, [it]) => all + services[it][key], 0);
+  const sum = (key: "working" | "down" | "degraded" | "total") =>
+    SERVICE_KINDS.reduce((all, [it]) => all + (services[it]?.[key] ?? 0), 0);
   const total = sum("total");
   if (total === 0) return { text: t("No service is running."), tone: "idle" };
   if (sum("working") === total) return { text: t("All services work."), tone: "good" };
   // The number of those that are down implies that all others work.
   if (sum("down") + sum("working") === total)
     return { text: t("Services that are down: {count} of {total}.", { count: sum("down"), total }), tone: "bad" };
-  const tone = sum("down") > 0 ? "bad" : "warn";
+  const tone = sum("down") + sum("degraded") > 0 ? "bad" : "warn";
   return { text: t("Services that work: {count} of {total}.", { count: sum("working"), total }), tone };
 }
 

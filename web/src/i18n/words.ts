@@ -42,6 +42,7 @@ const PHASES: Record<Tone, Record<string, Label>> = {
     pending: "Waiting",
     degraded: "Degraded",
     maintenance: "In maintenance",
+    paused: "Paused for a change",
     cordoned: "No new workloads",
     suspended: "Suspended",
     unknown: "Unknown",

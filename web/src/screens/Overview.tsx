@@ -27,13 +27,16 @@ import { createVm } from "./vm-forms";
 import { ServerMap, useWorkloads } from "./workloads";
 
 function ServiceCounts({ services }: { services: Api["Services"] }) {
-  const kinds = SERVICE_KINDS.map(([key, label]) => ({ label, ...services[key] })).filter((it) => it.total > 0);
+  const kinds = SERVICE_KINDS.flatMap(([key, label]) => {
+    const counts = services[key];
+    return counts?.total ? [{ label, ...counts }] : [];
+  });
   if (kinds.length === 0) return null;
   return (
     <ul class="service-counts">
-      {kinds.map(({ label, working, down, total }) => (
+      {kinds.map(({ label, working, down, degraded = 0, total }) => (
         <li key={label}>
-          <span class={`dot ${down > 0 ? "bad" : working < total ? "warn" : "good"}`} />
+          <span class={`dot ${down + degraded > 0 ? "bad" : working < total ? "warn" : "good"}`} />
           {t(label)} <strong>{`${working} / ${total}`}</strong>
         </li>
       ))}

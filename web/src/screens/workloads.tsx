@@ -8,6 +8,7 @@ import { mib } from "../i18n/format";
 import { phase, word } from "../i18n/words";
 import { href } from "../route";
 import { Link, Meter, Phase, Section } from "../ui/parts";
+import { shownPhase } from "../ui/Verdict";
 
 /** A VM, or one instance, member or replica of something. */
 export interface Workload {
@@ -16,6 +17,9 @@ export interface Workload {
   node?: Reference | null;
   phase: string;
 }
+
+/** A replica or a member can be fine while its service is not. */
+const shown = (it: Workload) => (it.kind === "app" ? shownPhase(it.item.id, it.phase) : it.phase);
 
 export const vmPhase = (vm: Api["Vm"]) => (vm.node_down ? "unknown" : vm.blocked ? "blocked" : vm.phase);
 export const memberPhase = (member: Api["DatabaseMember"]) => (member.up ? member.phase : "unreachable");
@@ -58,11 +62,11 @@ export function WorkloadList({ workloads, limit = SHOWN_MAX }: { workloads: Work
     <ul class="workloads">
       {workloads.slice(0, limit).map((it, at) => (
         <li key={at}>
-          <span class={`dot ${phase(it.phase).tone}`} />
+          <span class={`dot ${phase(shown(it)).tone}`} />
           <span>
             <a href={href(`${it.kind}s`, it.item.id)}>{it.item.name}</a> <span class="muted">{word(it.kind)}</span>
           </span>
-          <span class="muted">{phase(it.phase).text}</span>
+          <span class="muted">{phase(shown(it)).text}</span>
         </li>
       ))}
       {workloads.length > limit && <li class="muted">{t("and {count} more", { count: workloads.length - limit })}</li>}

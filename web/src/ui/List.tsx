@@ -13,8 +13,9 @@ import { href } from "../route";
 import { ActionButton, RowMenu } from "./Actions";
 import type { Kind } from "./kind";
 import { Empty, Loaded } from "./notices";
-import { Ago, PageHeader, Phase } from "./parts";
+import { Ago, PageHeader } from "./parts";
 import { type Column, type Order, PAGE_ROWS, Pager, sorted, Table } from "./Table";
+import { ServicePhase, shownPhase } from "./Verdict";
 
 /** The API lists by id. A longer list than this is loaded completely only when the user sorts it or selects all of it. */
 const EAGER_MAX = 200;
@@ -188,7 +189,11 @@ function columnsOf<T extends Named>(kind: Kind<T>): Column<T>[] {
       ),
       (it) => it.name,
     ],
-    phase !== undefined && [t("Status"), (it) => <Phase of={phase(it)} />, (it) => phaseOf(phase(it)).text],
+    phase !== undefined && [
+      t("Status"),
+      (it) => <ServicePhase id={it.id} of={phase(it)} />,
+      (it) => phaseOf(shownPhase(it.id, phase(it))).text,
+    ],
     ...kind.columns(),
     showsProject && [t("Project"), (it) => it.project?.name, (it) => it.project?.name],
     kind.path !== "nodes" && [

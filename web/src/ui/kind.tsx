@@ -9,8 +9,9 @@ import { href } from "../route";
 import { Actions, type Offered } from "./Actions";
 import { List } from "./List";
 import { Empty, Loaded } from "./notices";
-import { Codes, type Fact, Facts, Link, PageHeader, Phase, Tabs, Time } from "./parts";
+import { Codes, type Fact, Facts, Link, PageHeader, Tabs, Time } from "./parts";
 import type { Column } from "./Table";
+import { ServicePhase, Verdict } from "./Verdict";
 
 type View<T> = (props: { item: T }) => ComponentChildren;
 
@@ -127,7 +128,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
   ];
   const badge = (
     <>
-      {kind.phase && <Phase of={kind.phase(item)} />}
+      {kind.phase && <ServicePhase id={item.id} of={kind.phase(item)} />}
       {item.protected && <span class="badge idle">{t("Protected")}</span>}
     </>
   );
@@ -136,6 +137,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
       <PageHeader title={item.name} parent={parent} badge={badge}>
         <Actions of={kind.actions?.(item) ?? []} />
       </PageHeader>
+      <Verdict id={item.id} />
       {kind.Notice && <kind.Notice item={item} />}
       <Tabs label={item.name} tabs={links} />
       {current ? <current.View key={current.route} item={item} /> : <Summary kind={kind} item={item} />}

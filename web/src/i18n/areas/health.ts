@@ -2,6 +2,7 @@
 import type { Texts } from ".";
 
 export const texts = {
+  "Paused for a change": ["Em pausa para uma alteração", "En pausa por un cambio", "Σε παύση λόγω αλλαγής"],
   "A server needs attention": [
     "Um servidor precisa de atenção",
     "Un servidor necesita atención",

@@ -105,7 +105,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     }
     assert_eq!(
         stale(&city).await.0,
-        "Degraded: 1 of 1 database is down. Not all data would survive the loss of a node."
+        "Degraded: 1 of 1 database is down (ledger). Not all data would survive the loss of a node."
     );
 }
 

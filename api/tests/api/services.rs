@@ -79,7 +79,8 @@ async fn an_application_is_down_with_its_database_or_its_router() {
             Outcome::Passed
         })
     });
-    assert_begins(&city, "Degraded: 1 of 1 application is down, 1 of 1 database is down.").await;
+    assert_begins(&city, "Degraded: 1 of 1 application is down (shop), 1 of 1 database is down (ledger).")
+        .await;
     let probe = city.get("member", "/v1/apps/shop/probe").await.ok();
     assert_eq!((&probe["state"], &probe["reason"]), (&json!("down"), &json!("database ledger: no space")));
     let own = city.get("member", "/v1/status").await.ok();
@@ -99,7 +100,52 @@ async fn an_application_is_down_with_its_database_or_its_router() {
             Outcome::Passed
         })
     });
-    assert_begins(&city, "Degraded: 1 of 1 application is down. 1 database works.").await;
+    assert_begins(&city, "Degraded: 1 of 1 application is down (shop). 1 database works.").await;
+}
+
+#[tokio::test]
+async fn only_those_who_may_see_a_failing_service_read_its_name_and_its_hosts() {
+    let (city, _) = shop().await;
+    set_probes(&city, |it| {
+        Some(if matches!(it, Target::Visit { host: Some(_), .. }) {
+            Outcome::CertificateExpired
+        } else {
+            Outcome::Passed
+        })
+    });
+    let probe = city.get("member", "/v1/apps/shop/probe").await.ok();
+    assert_eq!((&probe["cause"], &probe["answers"]), (&json!("certificate_expired"), &json!(true)));
+
+    let own = city.get("member", "/v1/status").await.ok();
+    assert!(own["sentence"].to_string().contains("down (shop)"), "{own}");
+    assert_eq!(own["warnings"][0]["severity"], "critical");
+    for user in ["operator", "stranger"] {
+        let status = city.get(user, "/v1/status").await.ok();
+        for part in ["sentence", "services", "warnings"] {
+            assert!(!status[part].to_string().contains("shop"), "{user}: {}", status[part]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_planned_switchover_is_a_pause_until_it_takes_too_long() {
+    let (city, _) = shop().await;
+    {
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let id = *state.storage.databases.keys().next().expect("it was created");
+        let status = state.storage.databases.get_mut(&id).expect("it was found");
+        status.former = status.primary.take();
+        status.is_planned = true;
+        status.members =
+            status.former.into_iter().map(|node| (node, Member::new(Epoch(1), status.since))).collect();
+    }
+    let (sentence, warnings) = stale(&city).await;
+    assert!(sentence.contains("1 application and 1 database are paused (ledger, shop)."), "{sentence}");
+    assert!(!warnings.iter().any(|code| code.ends_with("_unavailable")), "{warnings:?}");
+
+    city.cluster.advance_ms(61_000);
+    assert_begins(&city, "Degraded: 1 of 1 application is down (shop), 1 of 1 database is down (ledger)")
+        .await;
 }
 
 #[tokio::test]
@@ -153,7 +199,7 @@ async fn a_database_is_down_with_its_outside_address_and_its_application_is_not(
             Outcome::Passed
         })
     });
-    assert_begins(&city, "Degraded: 1 of 1 database is down. 1 application works.").await;
+    assert_begins(&city, "Degraded: 1 of 1 database is down (ledger). 1 application works.").await;
 }
 
 #[tokio::test]
@@ -184,7 +230,8 @@ async fn a_new_database_is_starting_until_its_primary_fails() {
 #[tokio::test]
 async fn a_service_that_was_not_checked_is_not_claimed_to_work() {
     let (city, [_, second, _]) = shop().await;
-    let unchecked = "1 of 1 application could not be checked, 1 of 1 database could not be checked";
+    let unchecked =
+        "1 of 1 application could not be checked (shop), 1 of 1 database could not be checked (ledger)";
     set_probes(&city, |_| None);
     assert_begins(&city, &format!("Degraded: {unchecked}.")).await;
     city.cluster.state.lock().expect("no panic").level = Level::THIRD;
@@ -226,7 +273,7 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
     assert_eq!(message().await, "share files uses 80 % of its space");
     set_probes(&city, usage::<1, 100>);
     assert_eq!(message().await, "share files uses 100 % of its inodes (one for each file)");
-    assert_begins(&city, "Degraded: 1 of 1 share is down.").await;
+    assert_begins(&city, "Degraded: 1 of 1 share is down (files).").await;
 }
 
 #[tokio::test]
@@ -263,7 +310,7 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
     set_probes(&city, |_| Some(Outcome::Failed("a disk is full".into())));
     *city.cluster.disk_mib_free.lock().expect("no panic") = Some(0);
     assert!(city.get("member", "/v1/vms").await.ok()["items"][0]["blocked"].is_string());
-    assert_begins(&city, "Degraded: 1 of 1 VM is down,").await;
+    assert_begins(&city, "Degraded: 1 of 1 VM is down (web),").await;
 }
 
 #[tokio::test]
@@ -275,7 +322,7 @@ async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
         .await;
     let warns = async || stale(&city).await.1.contains(&"load_balancer_unavailable".into());
     set_probes(&city, |it| {
-        Some(if matches!(it, Target::Application { .. }) {
+        Some(if matches!(it, Target::Member { .. }) {
             Outcome::Failed("refused".into())
         } else {
             Outcome::Passed

@@ -146,6 +146,14 @@ fn the_first_line_of_status_and_wait_follow_real_requests() {
     play(&Options { count: 1, libvirt: true }, &["first-line"]);
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_services_verdict_follows_what_its_visitors_get() {
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["verdict"]);
+    }
+}
+
 #[test]
 fn a_release_is_promoted_and_installed_in_another_city_without_its_data_or_secrets() {
     play(&Options { count: 2, libvirt: true }, &["catalog"]);

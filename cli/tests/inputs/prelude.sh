@@ -93,6 +93,7 @@ within() {
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"
+. "$HERE/verdict.sh"
 . "$HERE/moves.sh"
 . "$HERE/audit.sh"
 . "$HERE/screen.sh"

@@ -18,8 +18,7 @@ use crate::{
 };
 
 const HEALTHY: &str = "Healthy. Survives any 1 node. 3 nodes, 3 voters.";
-const EXPOSED: &str =
-    "Works, with 1 warning. Not all data would survive the loss of a node. 3 nodes, 3 voters.";
+const EXPOSED: &str = "Works, with 1 warning. Losing n1 would stop volume archive. 3 nodes, 3 voters.";
 
 pub async fn create(city: &FakeCity, path: &str, body: Value) -> ResourceId {
     let created = city.post("member", path, body).await.ok();
@@ -51,7 +50,9 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
     let has = |other: Replica| {
         let replicas = [(first, good), (second, other)].into();
         let status = VolumeStatus { replicas, contents: Contents::Equal, ..VolumeStatus::default() };
-        city.cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+        let mut state = city.cluster.state.lock().expect("no panic");
+        state.storage.volumes.insert(id, status);
+        state.derived.seats.extend([first, second].map(|node| (node, Unit::Replica(id))));
     };
     has(good);
     assert_eq!(stale(&city).await.0, HEALTHY);
@@ -86,6 +87,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
         let mut state = city.cluster.state.lock().expect("no panic");
         let status = state.storage.databases.get_mut(&id).expect("it was created");
         (status.primary, status.members) = (Some(nodes[0]), members);
+        state.derived.seats.extend(nodes.map(|node| (node, Unit::Member(id))));
     };
     has(3);
     assert_eq!(stale(&city).await.0, HEALTHY.replacen(". ", ". 1 database works. ", 1));
@@ -97,15 +99,18 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     );
     assert_eq!(codes, ["database_under_replicated"]);
     has(1);
-    assert_eq!(stale(&city).await.0, EXPOSED.replacen(". ", ". 1 database works. ", 1));
+    assert_eq!(
+        stale(&city).await.0,
+        "Works, with 1 warning. 1 database works. Losing n1 would stop database ledger. 3 nodes, 3 voters."
+    );
     {
         let mut state = city.cluster.state.lock().expect("no panic");
         let status = state.storage.databases.get_mut(&id).expect("it was created");
-        (status.primary, status.generation) = (None, 1);
+        (status.former, status.generation) = (status.primary.take(), 1);
     }
     assert_eq!(
         stale(&city).await.0,
-        "Degraded: 1 of 1 database is down (ledger). Not all data would survive the loss of a node."
+        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger."
     );
 }
 

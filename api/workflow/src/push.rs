@@ -10,7 +10,7 @@ use scp_client::{
     client::collect,
     v1::{
         self, AppBind, AppChange, Certificate, CertificateCreate, CertificateFiles, Database, DatabaseChange,
-        Reference, Resource, ResourceKind, Volume,
+        Durability, Reference, Resource, ResourceKind, Volume,
     },
 };
 use scp_model::{database::Engine, site::Route};
@@ -417,7 +417,29 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
             "The city has one server, so the database commits without a replica whenever it has none.".into(),
         );
     }
+    warn_of_two_servers(&made, host).await?;
     warn_if_unplaceable::<Database>(&made.id, host).await
+}
+
+/// Warns if a new database gets only two of its three members, because each commit then needs both.
+pub async fn warn_of_two_servers(database: &Resource<Database>, host: &dyn Host) -> Result<()> {
+    if database.spec.durability != Durability::Replicated || database.spec.wanted_members < 3 {
+        return Ok(());
+    }
+    let Ok(placement) = host.client().await?.explain_copies::<Database>(&database.id, None).await else {
+        return Ok(());
+    };
+
+    // While the city builds the database's engine, no server is feasible yet.
+    let feasible = placement.nodes.iter().filter(|verdict| verdict.feasible).count();
+    if feasible == 2 || feasible == 0 && placement.nodes.len() == 2 {
+        let name = &database.name;
+        host.say(format!(
+            "warning: the database {name} is on two servers, so it takes no writes while either of them is off. \
+             A third server prevents that. Otherwise, before you switch one off: scpctl db resize {name} --members 1"
+        ));
+    }
+    Ok(())
 }
 
 /// Creates the shares that do not exist, and grows the application's own share to `size_mib`. Returns the

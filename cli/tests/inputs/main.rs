@@ -116,6 +116,14 @@ fn planned_work_sends_no_mail_and_one_cause_sends_one() {
     }
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_city_says_what_would_stop_and_shrinks_to_one_server() {
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["retiring"]);
+    }
+}
+
 #[test]
 fn connections_use_the_proxy_and_queued_mail_reaches_the_relay() {
     play(&Options { count: 1, libvirt: true }, &["outbound"]);

@@ -8,12 +8,6 @@ const codes = new Map<string, Api["CodedMessage"]>();
 
 export const codeOf = (text: string) => codes.get(text);
 
-/** Whether the sentence, or a phrase in it, has this code. */
-export function hasCode(text: string, code: string): boolean {
-  const found = codeOf(text);
-  return found?.code === code || Object.values(found?.parameters ?? {}).some((it) => hasCode(it, code));
-}
-
 /** Parses a response, and takes its member `coded` out. */
 export function parse<T>(json: string): T {
   const body = JSON.parse(json);

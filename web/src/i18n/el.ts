@@ -158,8 +158,6 @@ export const catalog: Catalog = {
     "Τόμοι και βάσεις δεδομένων χωρίς αντίγραφο ασφαλείας εκτός των διακομιστών: {count}.",
   "Waits for a disk": "Αναμένει δίσκο",
   "Workloads that have yet to move: {count}.": "Φόρτοι εργασίας που δεν έχουν μετακινηθεί ακόμη: {count}.",
-  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
-    "Μπορείτε να απενεργοποιήσετε τον διακομιστή. Στο μεταξύ, οι βάσεις δεδομένων και οι τόμοι λειτουργούν χωρίς τα αντίγραφά του.",
   "and {count} more": "και {count} ακόμη",
   "Another image is named {name}. Delete it, or give the VM another name.":
     "Υπάρχει άλλη εικόνα με το όνομα {name}. Διαγράψτε την ή δώστε άλλο όνομα στο VM.",
@@ -315,8 +313,6 @@ export const catalog: Catalog = {
   "Every replica and backup, with its server and country.":
     "Κάθε αντίγραφο και αντίγραφο ασφαλείας, με τον διακομιστή και τη χώρα του.",
   "Every server has this console.": "Κάθε διακομιστής έχει αυτή την κονσόλα.",
-  "Everything moves to other servers. VMs that restart for this: {count}.":
-    "Όλα μεταφέρονται σε άλλους διακομιστές. VM που θα επανεκκινήσουν: {count}.",
   "Existing port": "Υπάρχουσα θύρα",
   "Existing VMs keep their size.": "Οι υπάρχουσες VM κρατούν το μέγεθός τους.",
   "Existing VMs still accept the key.": "Οι υπάρχουσες VM εξακολουθούν να δέχονται το κλειδί.",
@@ -469,8 +465,6 @@ export const catalog: Catalog = {
     "Καμία VM και κανένας τόμος δεν θα μπορεί πλέον να ξεκινήσει από αυτήν.",
   "Nobody has a role in this project yet.": "Κανείς δεν έχει ακόμη ρόλο σε αυτό το έργο.",
   None: "Κανένα",
-  "Not all data has its replicas.": "Δεν έχουν όλα τα δεδομένα τα αντίγραφά τους.",
-  "Not all VMs would survive the loss of a server.": "Δεν θα άντεχαν όλες οι VM την απώλεια ενός διακομιστή.",
   "Not found": "Δεν βρέθηκε",
   "Not highly available": "Χωρίς υψηλή διαθεσιμότητα",
   "Not moved to {to}.": "Δεν μεταφέρθηκε σε {to}.",
@@ -653,7 +647,6 @@ export const catalog: Catalog = {
   "The city has no quorum, so nothing can be changed.": "Η πόλη δεν έχει απαρτία, οπότε τίποτα δεν μπορεί να αλλάξει.",
   "The city needs attention": "Η πόλη χρειάζεται προσοχή",
   "The city survives the loss of any one server.": "Η πόλη αντέχει την απώλεια οποιουδήποτε διακομιστή.",
-  "The city survives the loss of any {count} servers.": "Η πόλη αντέχει την απώλεια οποιωνδήποτε {count} διακομιστών.",
   "The code is wrong, or was used already.": "Ο κωδικός είναι λάθος ή έχει ήδη χρησιμοποιηθεί.",
   "The console opens here as soon as it runs.": "Η κονσόλα ανοίγει εδώ μόλις ξεκινήσει.",
   "The contents of a file such as id_ed25519.pub.": "Το περιεχόμενο ενός αρχείου όπως το id_ed25519.pub.",

@@ -156,8 +156,6 @@ export const catalog: Catalog = {
     "Volúmenes y bases de datos sin copia de seguridad fuera de los servidores: {count}.",
   "Waits for a disk": "Esperando un disco",
   "Workloads that have yet to move: {count}.": "Cargas de trabajo que faltan por mover: {count}.",
-  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
-    "Puede apagar el servidor. Mientras tanto, las bases de datos y los volúmenes funcionan sin sus réplicas.",
   "and {count} more": "y {count} más",
   "Another image is named {name}. Delete it, or give the VM another name.":
     "Ya hay otra imagen llamada {name}. Elimínela o dé otro nombre a la VM.",
@@ -313,8 +311,6 @@ export const catalog: Catalog = {
   "Every replica and backup, with its server and country.":
     "Cada réplica y copia de seguridad, con su servidor y su país.",
   "Every server has this console.": "Todos los servidores tienen esta consola.",
-  "Everything moves to other servers. VMs that restart for this: {count}.":
-    "Todo pasa a otros servidores. VM que se reinician por ello: {count}.",
   "Existing port": "Puerto existente",
   "Existing VMs keep their size.": "Las VM existentes conservan su tamaño.",
   "Existing VMs still accept the key.": "Las VM existentes siguen aceptando la clave.",
@@ -467,8 +463,6 @@ export const catalog: Catalog = {
   "No VM or volume can start from it any more.": "Ya no se podrán crear VM ni volúmenes a partir de ella.",
   "Nobody has a role in this project yet.": "Nadie tiene aún un rol en este proyecto.",
   None: "Ninguno",
-  "Not all data has its replicas.": "No todos los datos tienen sus réplicas.",
-  "Not all VMs would survive the loss of a server.": "No todas las VM resistirían la pérdida de un servidor.",
   "Not found": "No encontrado",
   "Not highly available": "Sin alta disponibilidad",
   "Not moved to {to}.": "No se movió a {to}.",
@@ -649,8 +643,6 @@ export const catalog: Catalog = {
   "The city has no quorum, so nothing can be changed.": "La ciudad no tiene cuórum, así que no se puede cambiar nada.",
   "The city needs attention": "La ciudad requiere atención",
   "The city survives the loss of any one server.": "La ciudad resiste la pérdida de cualquier servidor.",
-  "The city survives the loss of any {count} servers.":
-    "La ciudad resiste la pérdida de {count} servidores cualesquiera.",
   "The code is wrong, or was used already.": "El código es incorrecto o ya se usó.",
   "The console opens here as soon as it runs.": "La consola se abre aquí en cuanto la VM se inicie.",
   "The contents of a file such as id_ed25519.pub.": "El contenido de un archivo como id_ed25519.pub.",

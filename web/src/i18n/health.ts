@@ -1,5 +1,4 @@
 // The city's health sentence, from the structured fields.
-import { hasCode } from "../api/coded";
 import type { Api } from "../api/types";
 import { type Label, t } from ".";
 import type { Tone } from "./words";
@@ -16,14 +15,9 @@ export function survival(status: Api["Status"]): string {
   if (status.health === "unavailable") return t("Changes and failovers wait.");
   if (status.voters < 3) return t("A city needs three servers to survive the loss of one.");
   if (status.survives === 0) return t("If one more server fails, changes and failovers stop.");
-  if (status.warnings.some((it) => /^(volume|database)_(under_replicated|unavailable)$/.test(it.code)))
-    return t("Not all data has its replicas.");
-  if (status.warnings.some((it) => it.code === "no_spare_room"))
-    return t("Not all VMs would survive the loss of a server.");
-  if (status.notes?.some((it) => hasCode(it, "some_volumes_or_databases_set")))
-    return t("Some data is on one server only.");
-  if (status.survives === 1) return t("The city survives the loss of any one server.");
-  return t("The city survives the loss of any {count} servers.", { count: status.survives });
+  if (status.stopped_by_one_loss)
+    return t("Services that the loss of one server would stop: {count}.", { count: status.stopped_by_one_loss });
+  return t("The city survives the loss of any one server.");
 }
 
 export const SERVICE_KINDS = [

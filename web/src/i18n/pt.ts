@@ -157,8 +157,6 @@ export const catalog: Catalog = {
     "Volumes e bases de dados sem cópia de segurança fora dos servidores: {count}.",
   "Waits for a disk": "À espera de um disco",
   "Workloads that have yet to move: {count}.": "Cargas de trabalho ainda por mover: {count}.",
-  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
-    "Pode desligar o servidor. Entretanto, as bases de dados e os volumes funcionam sem as réplicas dele.",
   "and {count} more": "e mais {count}",
   "Another image is named {name}. Delete it, or give the VM another name.":
     "Já existe outra imagem chamada {name}. Elimine-a ou dê outro nome à VM.",
@@ -313,8 +311,6 @@ export const catalog: Catalog = {
   "Every replica and backup, with its server and country.":
     "Cada réplica e cópia de segurança, com o seu servidor e país.",
   "Every server has this console.": "Todos os servidores têm esta consola.",
-  "Everything moves to other servers. VMs that restart for this: {count}.":
-    "Tudo passa para outros servidores. VMs que reiniciam por isso: {count}.",
   "Existing port": "Porta existente",
   "Existing VMs keep their size.": "As VMs existentes mantêm o tamanho.",
   "Existing VMs still accept the key.": "As VMs existentes continuam a aceitar a chave.",
@@ -466,8 +462,6 @@ export const catalog: Catalog = {
   "No VM or volume can start from it any more.": "Deixa de ser possível criar VMs ou volumes a partir dela.",
   "Nobody has a role in this project yet.": "Ainda ninguém tem uma função neste projeto.",
   None: "Nenhum",
-  "Not all data has its replicas.": "Nem todos os dados têm as suas réplicas.",
-  "Not all VMs would survive the loss of a server.": "Nem todas as VMs resistiriam à perda de um servidor.",
   "Not found": "Não encontrado",
   "Not highly available": "Sem alta disponibilidade",
   "Not moved to {to}.": "Não foi movida para {to}.",
@@ -649,7 +643,6 @@ export const catalog: Catalog = {
   "The city has no quorum, so nothing can be changed.": "A cidade não tem quórum, pelo que nada pode ser alterado.",
   "The city needs attention": "A cidade requer atenção",
   "The city survives the loss of any one server.": "A cidade resiste à perda de qualquer servidor.",
-  "The city survives the loss of any {count} servers.": "A cidade resiste à perda de quaisquer {count} servidores.",
   "The code is wrong, or was used already.": "O código está errado ou já foi usado.",
   "The console opens here as soon as it runs.": "A consola abre aqui assim que a VM arrancar.",
   "The contents of a file such as id_ed25519.pub.": "O conteúdo de um ficheiro como id_ed25519.pub.",

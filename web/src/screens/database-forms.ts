@@ -1,7 +1,7 @@
 // What can be done with a database.
 import { may } from "../api/access";
 import { get, send } from "../api/client";
-import { hasOneServer } from "../api/live";
+import { city, hasOneServer } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf, showSecret } from "../forms/common";
@@ -82,15 +82,23 @@ const sizeBody = (it: Sizes) => ({
 /** As in a push. On a single server, commits would otherwise wait for a replica for ever. */
 const degrades = (it: Sizes) => hasOneServer() && Number(it.members) > 1;
 
+function smallCityNote() {
+  if (hasOneServer())
+    return t(
+      "The city has one server. This database gets its replicas when others join, and also accepts writes without them.",
+    );
+  const hasTwoServers = city.get()?.status.nodes_total === 2;
+  return (
+    hasTwoServers &&
+    t("The city has two servers. With several members, this database takes no writes while either is off.")
+  );
+}
+
 export const createDatabase = () =>
   may.write() &&
   action(t("Create a database"), () => ({
     title: t("Create a database"),
-    intro:
-      hasOneServer() &&
-      t(
-        "The city has one server. This database gets its replicas when others join, and also accepts writes without them.",
-      ),
+    intro: smallCityNote(),
     fields: {
       name: nameField(),
       project: projectField(),

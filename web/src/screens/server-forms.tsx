@@ -11,7 +11,7 @@ import { operate, report } from "../forms/operation";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
 import { say } from "../i18n/said";
-import { useStore } from "../store";
+import { word } from "../i18n/words";
 import { Command, Loaded, Said } from "../ui/notices";
 
 type Node = Api["Node"];
@@ -70,7 +70,64 @@ export const approve = (applicant: Api["JoinApplicant"]) =>
 
 const names = (list: string[]) => ({ names: list.map(say).join(", ") });
 
-function Obstacles({ preview }: { preview: Api["DrainPreview"] }) {
+type Preview = Api["DrainPreview"];
+
+const previewPath = (node: Node, departure: "drain" | "loss" | "removal") =>
+  url(`/v1/nodes/${node.id}/drain`, { departure });
+
+const withEffect = (preview: Preview, effect: Api["ServiceEffect"]) =>
+  (preview.affected ?? []).filter((service) => service.effect === effect);
+
+function Affected({ services }: { services: Api["AffectedService"][] }) {
+  return (
+    <ul>
+      {services.map(({ kind, service, why }) => (
+        <li key={`${kind} ${service.id}`}>
+          {service.name} ({word(kind === "application" ? "app" : kind.toLowerCase())}): <Said text={why} />
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function Stops({ preview }: { preview: Preview }) {
+  const services = withEffect(preview, "stops");
+  const commands = [...new Set(services.flatMap((service) => service.remedy ?? []))];
+  return (
+    <>
+      {preview.loses_quorum && <p>{t("Without this server, changes and failovers stop.")}</p>}
+      {services.length > 0 && (
+        <>
+          <p>
+            <strong>{t("These services stop without this server:")}</strong>
+          </p>
+          <Affected services={services} />
+        </>
+      )}
+      {commands.map((line) => (
+        <Command key={line} label={t("This command prevents that")} line={line} />
+      ))}
+    </>
+  );
+}
+
+function Impact({ preview }: { preview: Preview }) {
+  const pausing = withEffect(preview, "pauses");
+  return (
+    <>
+      <Stops preview={preview} />
+      {pausing.length > 0 && (
+        <>
+          <p>{t("These services pause, and continue by themselves:")}</p>
+          <Affected services={pausing} />
+        </>
+      )}
+      {!preview.affected?.length && <p>{t("No service pauses or stops.")}</p>}
+    </>
+  );
+}
+
+function Obstacles({ preview }: { preview: Preview }) {
   const staying = [
     ...preview.staying.map(({ vm, why }) => `${vm.name}: ${say(why)}`),
     ...(preview.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${say(why)}`),
@@ -92,16 +149,13 @@ function Obstacles({ preview }: { preview: Api["DrainPreview"] }) {
 
 function DrainPreview({ node }: { node: Node }) {
   return (
-    <Loaded from={useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once")}>
+    <Loaded from={useGet<Preview>(previewPath(node, "drain"), "once")}>
       {(it) => (
         <>
-          <p>
-            {hasOneServer()
-              ? t("The city has one server, so nothing can move, and nothing new starts during its maintenance.")
-              : t("Everything moves to other servers. VMs that restart for this: {count}.", {
-                  count: it.restarted?.length ?? 0,
-                })}
-          </p>
+          {hasOneServer() && (
+            <p>{t("The city has one server, so nothing can move, and nothing new starts during its maintenance.")}</p>
+          )}
+          <Impact preview={it} />
           {it.restarted?.map(({ vm, why }) => (
             <p key={vm.id}>
               {t("Cannot move live")}: {vm.name}: <Said text={why} />
@@ -120,7 +174,7 @@ function DrainPreview({ node }: { node: Node }) {
 }
 
 function RemovalPreview({ node }: { node: Node }) {
-  const preview = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once");
+  const preview = useGet<Preview>(previewPath(node, "removal"), "once");
   return (
     <>
       <p>
@@ -147,6 +201,12 @@ function RemovalPreview({ node }: { node: Node }) {
           </>
         )}
       </Loaded>
+      {preview.data && <Impact preview={preview.data} />}
+      {!!preview.data?.fewer_replicas?.length && (
+        <p>
+          {t("These have one replica less until another server joins: {names}.", names(preview.data.fewer_replicas))}
+        </p>
+      )}
       {(city.get()?.status.nodes_total ?? 0) <= 3 && (
         <p>{t("A city needs three servers to survive the loss of one.")}</p>
       )}
@@ -166,25 +226,42 @@ export const revokeJoinToken = ({ id }: Api["JoinToken"]) =>
 
 /** What a drain still waits for, or that it has ended. */
 export function DrainProgress({ node }: { node: Node }) {
-  const preview = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`).data;
-  const status = useStore(city)?.status;
-  const count = workloadsOn(node);
+  const preview = useGet<Preview>(previewPath(node, "drain")).data;
   if (!preview) return null;
-  const isDone = count === 0;
-  const isNeeded = !status?.survives;
+  const { waits_for = [], unanswered = [] } = preview;
+  const count = workloadsOn(node);
+  const isDone = count === 0 && waits_for.length === 0 && unanswered.length === 0;
+  const isNeeded = !!preview.loses_quorum || withEffect(preview, "stops").length > 0;
   return (
-    <div class={isDone && isNeeded ? "notice warn" : "notice busy"} role="status">
+    <div class={isNeeded ? "notice warn" : "notice busy"} role="status">
       {count > 0 && <p>{t("Workloads that have yet to move: {count}.", { count })}</p>}
+      {count === 0 &&
+        waits_for.map((text) => (
+          <p key={text}>
+            <Said text={text} />
+          </p>
+        ))}
+      {unanswered.length > 0 && (
+        <p>{t("These services do not answer yet: {names}.", names(unanswered.map((service) => service.name)))}</p>
+      )}
       {isDone && (
         <p>
           <strong>{t("All workloads have moved.")}</strong>{" "}
-          {isNeeded
-            ? t("If one more server fails, changes and failovers stop.")
-            : t("You can switch the server off. Databases and volumes run without its replicas meanwhile.")}
+          {!isNeeded && node.phase !== "down" && t("You can switch the server off.")}
         </p>
       )}
+      <Stops preview={preview} />
       <Obstacles preview={preview} />
     </div>
+  );
+}
+
+function RestartPreview({ node }: { node: Node }) {
+  return (
+    <>
+      <p>{t("The server stays in maintenance until you return it to service.")}</p>
+      <Loaded from={useGet<Preview>(previewPath(node, "loss"), "once")}>{(now) => <Impact preview={now} />}</Loaded>
+    </>
   );
 }
 
@@ -210,8 +287,12 @@ export function serverActions(node: Node) {
     node.draining &&
       !isDown &&
       workloadsOn(node) === 0 &&
-      !!city.get()?.status.survives &&
-      simple(t("Restart the server"), "restart", t("The server stays in maintenance until you return it to service.")),
+      destructive(t("Restart the server"), () => ({
+        title: `${t("Restart the server")}: ${node.name}`,
+        loses: () => <RestartPreview node={node} />,
+        command: () => on("node restart", node),
+        run: () => send("POST", `${path}/restart`),
+      })),
     !node.draining &&
       destructive(t("Start maintenance"), () => ({
         title: `${t("Start maintenance")}: ${node.name}`,

@@ -29,7 +29,7 @@ const SENTENCES_MAX: usize = 500;
 /// The JSON fields whose values are human-readable sentences.
 #[rustfmt::skip]
 const PROSE_FIELDS: &[&str] = &[
-    "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "in_use",
+    "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "fewer_replicas", "in_use",
     "message", "notes", "obstacle", "only_copies", "protection", "reason", "reasons", "refusal", "refused", "remedy",
     "staying_apps", "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
 ];

@@ -136,7 +136,7 @@ async fn unanswered(call: &Call, node: NodeId) -> Vec<v1::ServiceProblem> {
     let mut services = plan::all(state, call.cluster().now());
     services.retain(|service| moved.contains(&service.id));
     let checked = Prober::new(call.cluster(), state, Recency::Now).check(services).await;
-    view::services::summary(&checked, call.names()).problems
+    view::drain::unanswered(checked, call.names())
 }
 
 /// Drain a node: move its VMs away, and place no new ones on it.

@@ -17,7 +17,7 @@ use super::{
     impact::{affected, command_line, title},
     warnings::named,
 };
-use crate::v1;
+use crate::{probes::Checked, v1};
 
 /// Maximum number of commands in the remedy of a refused removal.
 const COMMANDS_MAX: usize = 10;
@@ -120,6 +120,12 @@ pub(crate) fn moved_services(state: &State, node: NodeId) -> BTreeSet<String> {
         }
     }
     moved.iter().map(Subject::id).collect()
+}
+
+/// The services that do not answer. One that answers with some fault, such as an expired certificate, has arrived.
+pub(crate) fn unanswered(mut services: Vec<Checked>, names: Names) -> Vec<v1::ServiceProblem> {
+    services.retain(|checked| super::verdict::result(&checked.service, &checked.verdict, names).is_awaited());
+    super::services::summary(&services, names).problems
 }
 
 /// Why a node's removal was refused, and how to go on.

@@ -201,6 +201,7 @@ async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Res
         );
     }
     let made = super::create_protected::<Database>(app, &order, is_protected).await?;
+    scp_workflow::push::warn_of_two_servers(&made, app).await?;
     match &made.spec.awaited_runtime {
         Some(runtime) => app.out.talk(format!(
             "The city builds {runtime} from Debian's packages, which takes some minutes once."

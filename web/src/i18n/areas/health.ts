@@ -175,10 +175,51 @@ export const texts = {
     "Se desconoce el estado actual de los servicios.",
     "Η τρέχουσα κατάσταση των υπηρεσιών είναι άγνωστη.",
   ],
-  "Some data is on one server only.": [
-    "Alguns dados estão num só servidor.",
-    "Algunos datos están en un solo servidor.",
-    "Κάποια δεδομένα είναι σε έναν μόνο διακομιστή.",
+  "Services that the loss of one server would stop: {count}.": [
+    "Serviços que a perda de um servidor pararia: {count}.",
+    "Servicios que la pérdida de un servidor detendría: {count}.",
+    "Υπηρεσίες που θα σταματούσε η απώλεια ενός διακομιστή: {count}.",
+  ],
+  "These services stop without this server:": [
+    "Estes serviços param sem este servidor:",
+    "Estos servicios se detienen sin este servidor:",
+    "Αυτές οι υπηρεσίες σταματούν χωρίς αυτόν τον διακομιστή:",
+  ],
+  "These services pause, and continue by themselves:": [
+    "Estes serviços fazem uma pausa, e continuam sozinhos:",
+    "Estos servicios se pausan, y continúan por sí solos:",
+    "Αυτές οι υπηρεσίες διακόπτονται για λίγο, και συνεχίζουν μόνες τους:",
+  ],
+  "No service pauses or stops.": [
+    "Nenhum serviço faz pausa nem para.",
+    "Ningún servicio se pausa ni se detiene.",
+    "Καμία υπηρεσία δεν διακόπτεται ούτε σταματά.",
+  ],
+  "This command prevents that": ["Este comando evita isso", "Este comando lo evita", "Αυτή η εντολή το αποτρέπει"],
+  "Without this server, changes and failovers stop.": [
+    "Sem este servidor, param as alterações e as recuperações.",
+    "Sin este servidor, se detienen los cambios y los relevos.",
+    "Χωρίς αυτόν τον διακομιστή, σταματούν οι αλλαγές και οι μεταπτώσεις.",
+  ],
+  "These services do not answer yet: {names}.": [
+    "Estes serviços ainda não respondem: {names}.",
+    "Estos servicios aún no responden: {names}.",
+    "Αυτές οι υπηρεσίες δεν απαντούν ακόμη: {names}.",
+  ],
+  "You can switch the server off.": [
+    "Pode desligar o servidor.",
+    "Puede apagar el servidor.",
+    "Μπορείτε να σβήσετε τον διακομιστή.",
+  ],
+  "These have one replica less until another server joins: {names}.": [
+    "Ficam com menos uma réplica até se juntar outro servidor: {names}.",
+    "Tienen una réplica menos hasta que se una otro servidor: {names}.",
+    "Έχουν μία ρέπλικα λιγότερη μέχρι να προστεθεί άλλος διακομιστής: {names}.",
+  ],
+  "The city has two servers. With several members, this database takes no writes while either is off.": [
+    "A cidade tem dois servidores. Com vários membros, esta base de dados não aceita escritas enquanto um estiver desligado.",
+    "La ciudad tiene dos servidores. Con varios miembros, esta base de datos no acepta escrituras mientras uno esté apagado.",
+    "Η πόλη έχει δύο διακομιστές. Με πολλά μέλη, αυτή η βάση δεν δέχεται εγγραφές όσο ο ένας είναι σβηστός.",
   ],
   "Notes: {count}": ["Notas: {count}", "Notas: {count}", "Σημειώσεις: {count}"],
   "This value is not accepted.": ["Este valor não é aceite.", "Este valor no se acepta.", "Η τιμή δεν γίνεται δεκτή."],

@@ -30,7 +30,7 @@ const LOOKS_PER_NODE: usize = 4;
 /// Skipping this many nodes for lack of capacity (a *glance* each) costs as much as one full check of a node (a *look*).
 const GLANCES_PER_LOOK: usize = 8;
 
-/// An anti-affinity group. Its name is unique only within its project.
+/// An affinity or anti-affinity group. Its name is unique only within its project.
 pub(crate) type Group<'a> = (ProjectId, &'a Name);
 
 pub(crate) fn group_of(vm: &Vm) -> Option<Group<'_>> {
@@ -79,6 +79,8 @@ pub(crate) struct Board<'a> {
     lifted: BTreeSet<VmId>,
     /// The VMs that this scheduler round has placed, with their nodes, by anti-affinity group.
     bound: BTreeMap<Group<'a>, Vec<(NodeId, &'a Vm)>>,
+    /// The first VM of each affinity group that this scheduler round has placed, with its node.
+    homes: BTreeMap<Group<'a>, (NodeId, &'a Vm)>,
 }
 
 impl<'a> Board<'a> {
@@ -100,7 +102,17 @@ impl<'a> Board<'a> {
         let (lifted, bound) = (BTreeSet::new(), BTreeMap::new());
         let (order, copies) = (None, BTreeMap::new());
         let looks_left = slots.len() * LOOKS_PER_NODE;
-        Self { state, slots, zones: zones.len(), looks_left, order, copies, lifted, bound }
+        Self {
+            state,
+            slots,
+            zones: zones.len(),
+            looks_left,
+            order,
+            copies,
+            lifted,
+            bound,
+            homes: BTreeMap::new(),
+        }
     }
 
     /// Returns the best feasible node for the VM, excluding nodes for which `skip` is true.
@@ -200,6 +212,14 @@ impl<'a> Board<'a> {
         feasibility::obstacle(self.state, vm, self.needs(vm), slot.node, slot.room(), || {
             self.rival(vm, slot.node.id)
         })
+        .or_else(|| self.separation(vm, slot.node.id))
+    }
+
+    /// An obstacle if this round has placed the VM's affinity group on another node.
+    fn separation(&self, vm: &'a Vm, node: NodeId) -> Option<Obstacle> {
+        let group = vm.spec.affinity.as_ref()?;
+        let (home, mate) = self.homes.get(&(vm.spec.project, group))?;
+        (*home != node).then(|| Obstacle::Affinity { group: group.clone(), vm: mate.spec.name.clone() })
     }
 
     pub(crate) fn rank(&self, vm: &'a Vm, slot: &Slot<'_>) -> Rank {
@@ -227,6 +247,9 @@ impl<'a> Board<'a> {
         }
         if let Some(group) = group_of(vm) {
             self.bound.entry(group).or_default().push((node, vm));
+        }
+        if let Some(group) = &vm.spec.affinity {
+            self.homes.entry((vm.spec.project, group)).or_insert((node, vm));
         }
     }
 

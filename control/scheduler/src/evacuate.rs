@@ -59,6 +59,9 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
             true if round.is_suspected(node.id) => continue,
             true => movable(state, &waiting, vms_among(state, round.leaving(node))),
         };
+        if node.is_up() && !leaving.is_empty() {
+            reserve_for_evicted(round, node.id, board);
+        }
         large_first(&mut leaving);
         let mut moves = match node.is_up() {
             true => DRAIN_MOVES_MAX.saturating_sub(
@@ -87,6 +90,18 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         }
     }
     commands
+}
+
+/// Reserves capacity for the VMs that a draining node is still shutting down. They cannot be bound yet, and further
+/// VMs must not be sent to the same capacity.
+fn reserve_for_evicted<'a>(round: &Round<'a>, node: NodeId, board: &mut Board<'a>) {
+    let state = round.state;
+    let evicted = state.evictions_on(node).filter_map(|eviction| state.compute.vms.get(&eviction.vm()?));
+    for vm in evicted.filter(|vm| vm.status.phase == VmPhase::Pending && !round.may_bind(vm)) {
+        if let Some(to) = board.best(vm, |other| round.is_suspected(other)) {
+            board.bind(vm, to);
+        }
+    }
 }
 
 /// Returns the commands that evacuate a VM. If its node is down, they also bind the VM to its new node, before something else

@@ -31,9 +31,10 @@ impl BoundLogin {
         let own_user = self.user.as_str();
         let own_schema = self.schema.as_str();
         match refusal {
-            Refusal::DiskFull { .. } | Refusal::NoConnections { .. } | Refusal::RestrictedPassword { .. } => {
-                true
-            }
+            Refusal::DiskFull { .. }
+            | Refusal::DiskWasFull { .. }
+            | Refusal::NoConnections { .. }
+            | Refusal::RestrictedPassword { .. } => true,
             Refusal::OtherPassword { user } | Refusal::Disabled { user } | Refusal::UserLimit { user } => {
                 user == own_user
             }

@@ -250,7 +250,8 @@ impl Databases {
         let (probe, order, run) = member.ok_or_else(|| io::Error::other("it does not run yet"))?;
 
         // The test write is small enough for a disk on which ordinary writes fail.
-        if let Some(full) = DiskUsage::of(&self.config.paths.mounted(id))?.refusal(&order) {
+        let usage = DiskUsage::of(&self.config.paths.mounted(id))?;
+        if let Some(full) = probe.last_full.refusal(&usage, order.resources.disk_mib) {
             return Ok(Some(full));
         }
 

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{engine::Engine, paths::running, proxy};
+use crate::{engine::Engine, paths::running, proxy, usage::LastFull};
 
 /// Timeout of a probe. A commit of MariaDB takes about eight syncs in a row, and may have to wait for the
 /// commit before it.
@@ -33,13 +33,20 @@ pub(crate) struct Probe {
     /// Whether no replica that could confirm a commit is connected. A probe would then only add another
     /// waiting commit.
     pub(crate) lacks_replica: AtomicBool,
+    pub(crate) last_full: LastFull,
     /// The end time and result of the last probe write. Locked during a write.
     last: Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
 impl Probe {
     pub(crate) fn new(run: PathBuf, database: ResourceId) -> Arc<Self> {
-        Arc::new(Self { run, database, lacks_replica: AtomicBool::new(false), last: Mutex::default() })
+        Arc::new(Self {
+            run,
+            database,
+            lacks_replica: AtomicBool::new(false),
+            last_full: LastFull::default(),
+            last: Mutex::default(),
+        })
     }
 
     /// Succeeds if a write has just committed. The write continues if the caller stops waiting.

@@ -64,7 +64,7 @@ fn admission(refusal: &DatabaseRefusal, id: &str, names: Names) -> String {
     let restart = format!("scpctl db restart {id}");
     let writable = "-c 'SET default_transaction_read_only = off'";
     match refusal {
-        Refusal::DiskFull { disk_mib, .. } => {
+        Refusal::DiskFull { disk_mib, .. } | Refusal::DiskWasFull { disk_mib } => {
             format!("Enlarge it: scpctl db resize {id} --storage {}MiB", 2 * disk_mib)
         }
         Refusal::NoConnections { max, allowed } if allowed > max => {

@@ -9,6 +9,10 @@ pub enum DatabaseRefusal {
         percent: u64,
         disk_mib: u64,
     },
+    /// A statement that fills the disk is undone, so small writes work between the failures of large ones.
+    DiskWasFull {
+        disk_mib: u64,
+    },
     /// `allowed` is the highest `max_connections` that its memory permits.
     NoConnections {
         max: u64,
@@ -53,6 +57,9 @@ impl DatabaseRefusal {
     pub fn english(&self) -> String {
         match self {
             Self::DiskFull { percent, .. } => format!("its disk is {percent} % full and takes no writes"),
+            Self::DiskWasFull { .. } => {
+                "its disk was full within the last minute, so large writes fail".into()
+            }
             Self::NoConnections { max, .. } => format!("all {max} of its connections are taken"),
             Self::OtherPassword { user } | Self::RestrictedPassword { user } => {
                 format!("the password of its user {user} was changed inside the engine")

@@ -188,6 +188,7 @@ impl Member {
     /// Warns early of a filling disk, and stops writes before they cause damage.
     async fn watch_disk(&self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<Option<String>> {
         let usage = DiskUsage::of(&self.place.paths.mounted(self.place.database))?;
+        self.place.probe.last_full.observe(&usage);
         engine.guard(usage.is_full()).await?;
         Ok(usage.warning(order))
     }

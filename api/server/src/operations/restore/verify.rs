@@ -8,7 +8,8 @@ use scp_cluster::{
     requests::{GetVmStats, QUICK},
 };
 use scp_model::{
-    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, sandbox::Power, vm::VmPhase,
+    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, sandbox::Power, verdict::Cause,
+    vm::VmPhase,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
@@ -144,8 +145,18 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
     };
     let checked = Prober::new(cluster, state, Recency::Now).check(vec![service]).await.pop()?;
     // A share that reports its usage is mounted, even if it is full.
-    let works = checked.result.answers || checked.usage.is_some();
+    let is_mounted = checked.usage.is_some();
+    // A database that refuses its clients, as a read-only one does, is restored as it was.
+    let is_refusing = checked.verdict.cause.as_ref().is_some_and(is_refusal);
+    let works = checked.result.answers || is_mounted || is_refusing;
     (!works).then_some(Obstacle::Starting(checked.result.reason))
+}
+
+fn is_refusal(cause: &Cause) -> bool {
+    match cause {
+        Cause::Planned(_, interrupted) => is_refusal(interrupted),
+        other => matches!(other, Cause::DatabaseRefuses(_)),
+    }
 }
 
 fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {

@@ -12,19 +12,23 @@ as_greedy() { as_user greedy.token --project greedy "$@"; }
 # noise FILE MIB: a disk that neither compresses nor has holes.
 noise() { head -c "${2}M" /dev/urandom >"$1" && printf '\0\0' | dd of="$1" bs=1 seek=510 conv=notrunc status=none && finished "$1"; }
 
-# put_package FILE OPTIONS…: as that member, with curl.
+# put_package OPTIONS…: uploads small.raw as that member, with curl. It replaces its shell, so that its pid is known.
 put_package() {
-    curl -sS --cacert ca.pem -H "Authorization: Bearer $(cat greedy.token)" -T "$1" "${@:2}" \
+    exec curl -sS --cacert ca.pem -H "Authorization: Bearer $(cat greedy.token)" -T small.raw "$@" \
         "https://10.77.0.11:8443/v1/packages/$(cat /proc/sys/kernel/random/uuid)?name=slow&project=greedy"
 }
 
-# trickle COUNT: starts that many uploads of 1 KiB/s, and notes their pids in trickles.
-trickle() {
-    for _ in $(seq "$1"); do
-        curl -s --cacert ca.pem -H "Authorization: Bearer $(cat greedy.token)" -T small.raw --limit-rate 1k \
-            "https://10.77.0.11:8443/v1/packages/$(cat /proc/sys/kernel/random/uuid)?name=slow&project=greedy" >/dev/null 2>&1 &
-        echo $! >>trickles
+# beside_trickles COMMAND…: runs it while that project has more uploads of 1 KiB/s than it may.
+beside_trickles() {
+    local pids=() status
+    for _ in $(seq 13); do
+        put_package --limit-rate 1k >>trickles 2>&1 &
+        pids+=($!)
     done
+    soon grep overloaded trickles && "$@"
+    status=$?
+    kill "${pids[@]}" 2>/dev/null
+    return $status
 }
 
 # push_page TEXT: a new release of the default project's application.

@@ -58,10 +58,14 @@ fn check(backup: &State) {
     assert!(state.join_tokens.is_empty() && state.evictions.is_empty());
     assert_eq!((state.level, state.audit_head), (Level::KNOWN, backup.audit_head));
     assert!(state.time >= backup.time && state.index > backup.index);
-    assert_eq!(
-        (&state.tenancy.users, &state.tenancy.projects),
-        (&backup.tenancy.users, &backup.tenancy.projects)
-    );
+    assert_eq!(state.tenancy.users, backup.tenancy.users);
+    assert!(state.tenancy.projects.keys().eq(backup.tenancy.projects.keys()));
+    for (id, project) in &backup.tenancy.projects {
+        // The rise of the level adds the project's files to its disk quota.
+        let mut raised = project.clone();
+        raised.quota.disk_mib += state.stored_mib(*id);
+        assert_eq!(state.tenancy.projects[id], raised);
+    }
     assert_eq!(
         (&state.tenancy.keypairs, &state.compute.flavors),
         (&backup.tenancy.keypairs, &backup.compute.flavors)

@@ -18,14 +18,14 @@ put_package() {
         "https://10.77.0.11:8443/v1/packages/$(cat /proc/sys/kernel/random/uuid)?name=slow&project=greedy"
 }
 
-# beside_trickles COMMAND…: runs it while that project has more uploads of 1 KiB/s than it may.
+# beside_trickles COMMAND…: runs it while that project has more uploads of 10 KiB/s than it may.
 beside_trickles() {
     local pids=() status
     for _ in $(seq 13); do
-        put_package --limit-rate 1k >>trickles 2>&1 &
+        put_package --limit-rate 10k >>trickles 2>&1 &
         pids+=($!)
     done
-    soon grep overloaded trickles && "$@"
+    soon has_text overloaded cat trickles && "$@"
     status=$?
     kill "${pids[@]}" 2>/dev/null
     return $status

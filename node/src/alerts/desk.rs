@@ -24,7 +24,7 @@ pub fn situation(status: &v1::Status, project: Option<ProjectId>) -> Situation<'
     let problems = status.services.iter().flat_map(|services| &services.problems);
     Situation {
         warnings: warnings.collect(),
-        unproven: problems.map(|problem| problem.id.as_str()).collect(),
+        origins: problems.map(|problem| (problem.id.as_str(), problem.origin.as_str())).collect(),
         has_quorum: status.health != Health::Unavailable,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! - A warning is sent once it has lasted for its [delay](Class), so a brief one sends nothing.
-//! - All critical warnings that are new when one of them is due go into one notice, and end in one notice.
+//! - All critical warnings that are new when one of them is due go into one notice. Those with one cause end in one notice.
 //! - A warning is sent again when it becomes critical, or when it returns with another cause before its end was sent.
 //! - The end of a warning that keeps returning waits longer each time, so flapping sends a bounded number of notices.
 //!
@@ -49,8 +49,8 @@ pub fn apply(records: &mut Records, changes: &Changes) {
 /// The part of the city's status that concerns a recipient.
 pub struct Situation<'a> {
     pub warnings: Vec<&'a Warning>,
-    /// The ids of the services that are not known to work. A warning about one of them has not ended.
-    pub unproven: BTreeSet<&'a str>,
+    /// The services that are not known to work, by id, each with what has failed. A warning about one of them has not ended.
+    pub origins: BTreeMap<&'a str, &'a str>,
     /// Without a quorum, the status cannot confirm that anything has ended.
     pub has_quorum: bool,
 }
@@ -233,7 +233,7 @@ impl Queue {
 
         let mut batches = Vec::new();
         if critical.iter().any(|warning| self.is_due(warning, situation)) {
-            let mut outage = self.begin(&critical, told);
+            let mut outage = self.begin(&critical, situation, told);
             let has_loss = critical.iter().any(|warning| costs_replicas(warning));
             let is_related = |warning: &Warning| {
                 is_lost_server(warning) || has_loss && Class::of(warning) == Class::Mending
@@ -244,7 +244,7 @@ impl Queue {
             batches.push(outage);
         }
         let ripe = others.into_iter().filter(|warning| self.is_due(warning, situation));
-        batches.extend(ripe.map(|warning| self.begin(&[warning], told)));
+        batches.extend(ripe.map(|warning| self.begin(&[warning], situation, told)));
 
         // An end is decided from the records, which the notices above are about to change.
         if batches.is_empty() {
@@ -308,7 +308,7 @@ impl Queue {
     }
 
     /// Builds the notice of warnings of one severity. The first of them leads it.
-    fn begin(&self, warnings: &[&Warning], told: &Records) -> Batch {
+    fn begin(&self, warnings: &[&Warning], situation: &Situation<'_>, told: &Records) -> Batch {
         let lead = warnings[0];
         let since = |warning: &Warning| {
             let seen = self.spell(&warning.id, stage_of(warning)).and_then(|spell| spell.since);
@@ -318,7 +318,7 @@ impl Queue {
             // A warning that has led an earlier notice keeps its own end.
             let leads =
                 warning.id == lead.id || told.get(&warning.id).is_some_and(|before| before.cause.is_none());
-            let cause = (!leads).then(|| lead.id.clone());
+            let cause = (!leads).then(|| situation.cause_among(warning, warnings).id.clone());
             Told {
                 cause,
                 stage: stage_of(warning),
@@ -345,43 +345,65 @@ impl Queue {
         lasting.max().unwrap_or(AlertStage::Over)
     }
 
-    /// One notice for each earlier notice whose warnings have all ended.
+    /// The notices of the causes whose warnings have all ended. Each id that has led a notice also leads its end, and the
+    /// other causes share a notice.
     fn ends(&self, told: &Records) -> Vec<Batch> {
         let mut by_cause: BTreeMap<&String, Vec<(&String, &Told)>> = BTreeMap::new();
         for (id, record) in told {
             by_cause.entry(record.cause.as_ref().unwrap_or(id)).or_default().push((id, record));
         }
+        by_cause.retain(|_, members| {
+            members.iter().all(|(id, record)| self.stage_now(id, record) == AlertStage::Over)
+        });
 
-        let mut batches = Vec::new();
-        for mut members in by_cause.into_values() {
-            if members.iter().any(|(id, record)| self.stage_now(id, record) != AlertStage::Over) {
-                continue;
-            }
-            members.sort_by_key(|(_, record)| record.cause.is_some());
-            let lines = members.iter().map(|(id, record)| NoticeWarning {
-                id: (*id).clone(),
-                text: record.text.clone(),
-                remedy: None,
-            });
-            batches.push(Batch {
-                event: NoticeEvent::Ended,
-                severity: Severity::Warning,
-                since: members[0].1.since,
-                warnings: lines.collect(),
-                changes: members.iter().map(|(id, _)| ((*id).clone(), None)).collect(),
-            });
+        let (mut notices, others): (Vec<_>, Vec<_>) = by_cause
+            .into_values()
+            .partition(|members| members.iter().any(|(_, record)| record.cause.is_none()));
+        let others = others.concat();
+        match notices.first_mut() {
+            Some(first) => first.extend(others),
+            None if others.is_empty() => {}
+            None => notices.push(others),
         }
-        batches
+        notices.into_iter().map(end).collect()
+    }
+}
+
+fn end(mut members: Vec<(&String, &Told)>) -> Batch {
+    members.sort_by_key(|(_, record)| record.cause.is_some());
+    let lines = members.iter().map(|(id, record)| NoticeWarning {
+        id: (*id).clone(),
+        text: record.text.clone(),
+        remedy: None,
+    });
+    Batch {
+        event: NoticeEvent::Ended,
+        severity: Severity::Warning,
+        since: members[0].1.since,
+        warnings: lines.collect(),
+        changes: members.iter().map(|(id, _)| ((*id).clone(), None)).collect(),
     }
 }
 
 impl Situation<'_> {
+    /// What has failed, if the warning with this id is about a service.
+    fn origin_of(&self, id: &str) -> Option<&str> {
+        self.origins.get(id.split(':').nth(1)?).copied()
+    }
+
+    /// The warning of a notice with which `warning` is to end. A fault of the platform counts as the cause of all others,
+    /// but services that have failed for different reasons end separately.
+    fn cause_among<'a>(&self, warning: &Warning, notice: &[&'a Warning]) -> &'a Warning {
+        let lead = notice[0];
+        let Some(origin) = self.origin_of(&lead.id).and(self.origin_of(&warning.id)) else { return lead };
+        notice.iter().copied().find(|other| self.origin_of(&other.id) == Some(origin)).unwrap_or(lead)
+    }
+
     /// Whether a warning that is missing from the status may still be true.
     fn may_conceal(&self, id: &str) -> bool {
         let is_present = |other: &str| self.warnings.iter().any(|warning| warning.id == other);
-        let about = id.split(':').nth(1).unwrap_or_default();
         !self.has_quorum
-            || self.unproven.contains(about) && !is_present(id)
+            || self.origin_of(id).is_some() && !is_present(id)
             || hidden_by(id).iter().any(|worse| worse != id && is_present(worse))
     }
 }

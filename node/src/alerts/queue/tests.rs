@@ -20,7 +20,7 @@ struct Reader {
     told: Records,
     at_s: u64,
     has_quorum: bool,
-    unproven: Vec<&'static str>,
+    origins: Vec<(&'static str, &'static str)>,
 }
 
 impl Reader {
@@ -30,16 +30,16 @@ impl Reader {
             told: Records::new(),
             at_s: 0,
             has_quorum: true,
-            unproven: Vec::new(),
+            origins: Vec::new(),
         }
     }
 
     /// Lets the warnings stand for some seconds, and returns the notices as `SECOND KIND ID…`.
     fn during(&mut self, seconds: u64, warnings: &[&str]) -> Vec<String> {
         let warnings: Vec<Warning> = warnings.iter().map(|text| warning(text)).collect();
-        let unproven = self.unproven.iter().copied().collect();
+        let origins = self.origins.iter().copied().collect();
         let situation =
-            Situation { warnings: warnings.iter().collect(), unproven, has_quorum: self.has_quorum };
+            Situation { warnings: warnings.iter().collect(), origins, has_quorum: self.has_quorum };
 
         let mut notices = Vec::new();
         for _ in 0..seconds / POLL_S {
@@ -120,6 +120,19 @@ fn a_service_that_fails_again_while_a_server_is_still_down_is_sent_again() {
 }
 
 #[test]
+fn services_that_fail_together_for_different_reasons_end_separately() {
+    let all = ["!app_unavailable:a", "!app_unavailable:b", "!app_unavailable:c", "!app_unavailable:shop"];
+    let mut reader = Reader::new();
+    reader.origins = vec![("a", "a"), ("b", "b"), ("c", "c"), ("shop", "orders"), ("orders", "orders")];
+    assert_eq!(reader.during(100, &[&all[..], &["!database_unavailable:orders"]].concat()).len(), 1);
+
+    reader.origins.clear();
+    assert_eq!(reader.during(100, &all[2..]), ["115 over app_unavailable:a app_unavailable:b"]);
+    assert_eq!(reader.during(100, &all[2..3]), ["215 over database_unavailable:orders app_unavailable:shop"]);
+    assert_eq!(reader.during(100, &[]), ["315 over app_unavailable:c"]);
+}
+
+#[test]
 fn a_drained_server_is_reported_only_when_it_stays_off() {
     let mut reader = Reader::new();
     let off = ["node_down:n2", "database_under_replicated"];
@@ -166,9 +179,9 @@ fn symptoms_of_an_outage_wait_and_other_warnings_do_not() {
 fn what_cannot_be_seen_is_not_over() {
     let mut reader = Reader::new();
     assert_eq!(reader.during(100, &["!disk_full:n2", "!app_unavailable:shop"]).len(), 1);
-    reader.unproven = vec!["shop"];
+    reader.origins = vec![("shop", "shop")];
     assert_eq!(reader.during(100, &[]), NOTHING);
-    reader.unproven.clear();
+    reader.origins.clear();
     reader.has_quorum = false;
     assert_eq!(reader.during(100, &[]), NOTHING);
     reader.has_quorum = true;

@@ -14,12 +14,18 @@ take_connections() {
     scpctl db connect "$1" --listen "$(port "$1")" >/dev/null 2>&1 &
     echo $! >"$1.listener"
     scpctl context show --ca >ca.pem && eventually sql "$1" 'SELECT 1' || return
+    mkfifo "$1.silence"
     for _ in $(seq 55); do
-        (until sleep 300 | client "$1"; do sleep 1; done) >/dev/null 2>&1 &
+        (until [ ! -e "$1.listener" ] || client "$1" <>"$1.silence"; do sleep 2; done) >/dev/null 2>&1 &
     done
 }
-end_connections() { kill "$(cat "$1.listener")"; }
+end_connections() { kill "$(cat "$1.listener")" && rm "$1.listener"; }
 
+# A member without a replica stores no password of the platform's user.
+postgres_superuser() {
+    sed -i '1s/scram-sha-256/trust/' "$(mounted pg)/conf/pg_hba.conf" && signal HUP "$(mounted pg)/../engine.pid" &&
+        eventually psql -w -h "$(mounted pg)/run" -U scp -d postgres -c "$1"
+}
 mariadb_superuser() { MYSQL_PWD=$(head -1 "$(mounted my)/../ack-guard") mariadb --skip-ssl -S "$(mounted my)/run/my.sock" -u scp -e "$1"; }
 
 # insert_much DATABASE: 10 MiB that cannot be compressed.

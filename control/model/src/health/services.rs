@@ -32,6 +32,7 @@ fn select(services: &[ServiceFacts], kind: ServiceKind, state: ServiceState) -> 
 fn names<'a>(services: impl IntoIterator<Item = &'a ServiceFacts>) -> String {
     let mut names: Vec<&str> = services.into_iter().filter_map(|service| service.name.as_deref()).collect();
     names.sort_unstable();
+    names.dedup();
     match names.split_at(names.len().min(NAMED_MAX)) {
         ([], _) => String::new(),
         (all, []) => format!(" ({})", all.join(", ")),

@@ -13,6 +13,8 @@ const PAGES_MAX: usize = 128;
 const USES_MAX: u8 = 8;
 /// A page that nobody has requested for a day is the first to be forgotten.
 const UNUSED_AFTER_MS: u64 = 24 * 3_600_000;
+/// Number of the front page's latest visitors that are remembered.
+const ADMITTED_MAX: usize = 16;
 /// Maximum number of visitors that are watched for scanning.
 const STRAYS_MAX: usize = 32;
 /// A visitor is a scanner at this many points. Each page that has never worked gives two if it is refused, and one if it fails.
@@ -38,6 +40,7 @@ pub struct Request<'a> {
     pub target: &'a str,
     /// The hash of what tells this visitor from others: see [`Request::visitor`].
     pub visitor: u32,
+    /// The request is for the front page, and has no login. It is a page of its own, because a site may refuse only those.
     pub is_front_page: bool,
 }
 
@@ -76,7 +79,8 @@ impl Request<'_> {
     }
 
     fn page(&self) -> u32 {
-        hash(self.method.bytes().chain(without_ids(self.target))).max(CONNECTIONS + 1)
+        let front = self.is_front_page.then_some(0);
+        hash(self.method.bytes().chain(without_ids(self.target)).chain(front)).max(CONNECTIONS + 1)
     }
 
     fn url(&self) -> u32 {
@@ -159,6 +163,8 @@ pub struct Recorder {
     pages: BTreeMap<u32, Page>,
     connections: Page,
     strays: BTreeMap<u32, Stray>,
+    /// The latest visitors whom the front page has served. A site may refuse others on purpose, by their address.
+    admitted: VecDeque<u32>,
     /// The requests for working pages since `minute_start_ms`.
     minute: Counts,
     minute_start_ms: u64,
@@ -185,7 +191,9 @@ impl Recorder {
             Answer::Awaited => self.fail(key, request, Fault::Hang, now_ms),
             Answer::Unreachable => self.fail(CONNECTIONS, request, Fault::Unreachable, now_ms),
             Answer::Status(status @ 500..) => self.fail(key, request, Fault::Status(status), now_ms),
-            Answer::Status(status @ (403 | 404)) if is_known_front_page => {
+            Answer::Status(401 | 403) if is_known_front_page && !self.admitted.contains(&request.visitor) => {
+            }
+            Answer::Status(status @ (401 | 403 | 404)) if is_known_front_page => {
                 self.fail(key, request, Fault::Status(status), now_ms);
             }
             Answer::Status(400..) if page.is_none() => {
@@ -253,6 +261,10 @@ impl Recorder {
         self.slot(now_ms).served += 1;
         self.minute.requests += 1;
         self.connections.success.at_ms = now_ms;
+        if request.is_front_page && !self.admitted.contains(&request.visitor) {
+            self.admitted.truncate(ADMITTED_MAX - 1);
+            self.admitted.push_front(request.visitor);
+        }
 
         if self.pages.len() >= PAGES_MAX && !self.pages.contains_key(&key) {
             let worth = |page: &Page| {
@@ -268,7 +280,10 @@ impl Recorder {
         let is_first = page.uses == 0;
         page.success = Success { visitor: request.visitor, url: request.url(), at_ms: now_ms };
         page.uses = USES_MAX.min(page.uses + 1);
-        page.slow_ms = waited_ms.max(page.slow_ms * 7 / 8);
+        // One patient visitor does not make a quick page a slow one.
+        let believed_ms =
+            if page.uses < USES_MAX { waited_ms } else { waited_ms.min(2 * page.slow_ms + HANGS_MS_MIN / 2) };
+        page.slow_ms = believed_ms.max(page.slow_ms * 7 / 8);
         if page.recovers() || is_first {
             self.forget_failures(key);
         }

@@ -226,6 +226,35 @@ fn a_page_that_always_takes_long_does_not_hang() {
 }
 
 #[test]
+fn one_patient_visitor_does_not_hide_that_a_quick_page_hangs() {
+    let mut recorder = Recorder::default();
+    let news = Request { method: "GET", target: "/news", visitor: 1, is_front_page: false };
+    for waited_ms in [50; 20].into_iter().chain([25_000]) {
+        recorder.record(news, OK, waited_ms, 0);
+    }
+    assert!(recorder.record(news, Answer::Awaited, 5_000, 30_000));
+}
+
+#[test]
+fn a_front_page_may_refuse_visitors_who_have_not_logged_in() {
+    let mut recorder = Recorder::default();
+    let staff = Request { method: "GET", target: "/", visitor: 0, is_front_page: false };
+    recorder.record(staff, OK, 50, 0);
+    for second in 1..30 {
+        let anonymous = Request { visitor: second, is_front_page: true, ..staff };
+        recorder.record(anonymous, Answer::Status(403), 50, u64::from(second) * 1_000);
+    }
+    assert_eq!(failing(&Vec::from_iter(recorder.report(30_000)), u64::MAX), None);
+}
+
+#[test]
+fn a_front_page_may_refuse_strangers() {
+    let mut site = Site::new(1, 6);
+    site.run(30, 3, shopping(8, [OK; 3]));
+    assert!(site.stays_fine(1, |_, random| (100 + random % 5, "GET /".into(), Answer::Status(403))));
+}
+
+#[test]
 fn failures_of_earlier_instances_do_not_count() {
     let mut site = Site::new(1, 4);
     assert!(site.fails(3, shopping(8, [ERROR; 3])));

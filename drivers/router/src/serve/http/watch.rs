@@ -7,7 +7,7 @@ use scp_model::verdict::traffic::{Answer, Request};
 use tokio::time::{Instant, sleep};
 
 use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
-use crate::serve::table::Route;
+use crate::serve::{pool::STICKY_COOKIE_PREFIX, table::Route};
 
 /// When a request without a response is first checked for hanging. The interval then doubles.
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
@@ -18,6 +18,7 @@ pub(super) struct Watch {
     method: Method,
     uri: Uri,
     visitor: u32,
+    is_anonymous: bool,
     started: Instant,
     /// The wait says nothing about the service, because the visitor is still sending the body.
     pub is_uploading: bool,
@@ -30,6 +31,14 @@ pub(super) fn visitor_of(visitor: &Visitor, head: &Parts) -> u32 {
     Request::visitor(&[visitor.text.as_bytes(), header(header::USER_AGENT), header(FORWARDED_FOR)])
 }
 
+/// Whether a request has nothing by which the application could know its sender.
+fn is_anonymous(head: &Parts) -> bool {
+    let is_routers = |cookie: &[u8]| cookie.trim_ascii().starts_with(STICKY_COOKIE_PREFIX.as_bytes());
+    let cookies = head.headers.get(header::COOKIE);
+    !head.headers.contains_key(header::AUTHORIZATION)
+        && cookies.is_none_or(|line| line.as_bytes().split(|byte| *byte == b';').all(is_routers))
+}
+
 impl Watch {
     pub fn new(route: Arc<Route>, visitor: u32, head: &Parts) -> Self {
         Self {
@@ -37,6 +46,7 @@ impl Watch {
             method: head.method.clone(),
             uri: head.uri.clone(),
             visitor,
+            is_anonymous: is_anonymous(head),
             started: Instant::now(),
             is_uploading: false,
             is_recorded: false,
@@ -82,7 +92,9 @@ impl Watch {
             return;
         };
         let target = self.uri.path_and_query().map_or("/", |target| target.as_str());
-        let is_front_page = self.method == Method::GET && target.trim_end_matches('/') == self.route.path;
+        let is_front_page = self.is_anonymous
+            && self.method == Method::GET
+            && target.trim_end_matches('/') == self.route.path;
         let request = Request { method: self.method.as_str(), target, visitor: self.visitor, is_front_page };
         self.is_recorded = pool.record(request, answer, self.started);
     }

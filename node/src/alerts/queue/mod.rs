@@ -3,7 +3,7 @@
 //! # Guarantees
 //! - A warning is sent once it has lasted for its [delay](Class), so a brief one sends nothing.
 //! - All critical warnings that are new when one of them is due go into one notice. Those with one cause end in one notice.
-//! - A warning is sent again when it becomes critical, or when it returns with another cause before its end was sent.
+//! - A warning is sent again when it becomes critical, or when it has another cause before its end was sent.
 //! - The end of a warning that keeps returning waits longer each time, so flapping sends a bounded number of notices.
 //!
 //! All times are multiples of one delay, that of critical warnings.
@@ -29,6 +29,8 @@ const INTERMITTENT: u64 = 3;
 const FORGOTTEN: u64 = 6;
 /// The delays for which an end waits, after the first, second and any later notice with the same cause.
 const END_AFTER: [u64; 3] = [1, 9, LONG];
+/// For this many delays after its notice, a change of a service's cause is part of the same outage.
+const UNFOLDING: u64 = 9;
 /// The delays for which an earlier notice counts towards that.
 const REMEMBERED: u64 = 4 * LONG;
 
@@ -77,11 +79,23 @@ struct Spell {
     last_at: Timestamp,
     /// For how long it was present without having been sent.
     unsent_ms: u64,
+    /// When it was last sent, or else `first_at`.
+    known_at: Timestamp,
+    cause: String,
+    cause_since: Timestamp,
 }
 
 impl Spell {
     fn new(now: Timestamp) -> Self {
-        Self { first_at: now, since: None, last_at: now, unsent_ms: 0 }
+        Self {
+            first_at: now,
+            since: None,
+            last_at: now,
+            unsent_ms: 0,
+            known_at: now,
+            cause: String::new(),
+            cause_since: now,
+        }
     }
 }
 
@@ -185,6 +199,7 @@ impl Queue {
             }
             is_sent || now.since_ms(spell.last_at) <= FORGOTTEN * delay_ms
         });
+        self.note_causes(situation);
         self.announced.retain(|earlier| now.since_ms(earlier.at) < REMEMBERED * delay_ms);
 
         let is_recent_outage = |key: &(String, AlertStage)| {
@@ -202,10 +217,24 @@ impl Queue {
         }
     }
 
+    fn note_causes(&mut self, situation: &Situation<'_>) {
+        for warning in &situation.warnings {
+            let Some(spell) = self.spells.get_mut(&(warning.id.clone(), stage_of(warning))) else { continue };
+            let cause = cause_of(&warning.message);
+            if spell.cause != cause {
+                spell.cause = cause;
+                spell.cause_since = self.now;
+            }
+        }
+    }
+
     /// Records that the recipient has accepted notices.
     pub fn note_sent(&mut self, changes: &Changes) {
         for (id, told) in changes {
             let Some(told) = told else { continue };
+            if let Some(spell) = self.spells.get_mut(&(id.clone(), AlertStage::Critical)) {
+                spell.known_at = self.now;
+            }
             self.announced.push(Announcement { id: id.clone(), cause: cause_of(&told.text), at: self.now });
         }
     }
@@ -218,8 +247,12 @@ impl Queue {
 
     /// The notices that are due, the most important first.
     pub fn due(&self, situation: &Situation<'_>, told: &Records) -> Vec<Batch> {
-        let mut news: Vec<&Warning> =
-            situation.warnings.iter().copied().filter(|warning| self.is_news(warning, told)).collect();
+        let mut news: Vec<&Warning> = situation
+            .warnings
+            .iter()
+            .copied()
+            .filter(|warning| self.is_news(warning, situation, told))
+            .collect();
         news.sort_by_key(|warning| (std::cmp::Reverse(warning.severity), rank(warning)));
         let mut recorded: BTreeSet<&str> = told.keys().map(String::as_str).collect();
         let mut listed = BTreeSet::new();
@@ -276,19 +309,19 @@ impl Queue {
     }
 
     /// Whether the recipient does not know of a warning yet.
-    fn is_news(&self, warning: &Warning, told: &Records) -> bool {
+    fn is_news(&self, warning: &Warning, situation: &Situation<'_>, told: &Records) -> bool {
         let Some(record) = told.get(&warning.id).filter(|record| record.stage >= stage_of(warning)) else {
             return true;
         };
         let Some(spell) = self.spell(&warning.id, AlertStage::Critical) else { return false };
 
-        let cause = cause_of(&warning.message);
-        let known_at =
-            self.announcements(&warning.id).map(|earlier| earlier.at).max().unwrap_or(spell.first_at);
-        let has_returned = spell.since.is_some_and(|since| since > known_at);
-        has_returned
-            && cause != cause_of(&record.text)
-            && self.announcements(&warning.id).all(|earlier| earlier.cause != cause)
+        let Some(since) = spell.since else { return false };
+        let has_changed = situation.origin_of(&warning.id).is_some()
+            && spell.cause_since.since_ms(spell.known_at) > UNFOLDING * self.delay_ms
+            && self.has_waited(spell.cause_since, 1);
+        (since > spell.known_at || has_changed)
+            && spell.cause != cause_of(&record.text)
+            && self.announcements(&warning.id).all(|earlier| earlier.cause != spell.cause)
     }
 
     fn is_due(&self, warning: &Warning, situation: &Situation<'_>) -> bool {

@@ -150,6 +150,15 @@ fn a_warning_is_sent_again_each_time_that_it_becomes_critical() {
 }
 
 #[test]
+fn a_service_that_was_partly_down_is_sent_again_when_it_dies() {
+    let mut reader = Reader::new();
+    reader.origins = vec![("shop", "shop")];
+    assert_eq!(reader.during(60, &["!app_unavailable:shop=slow"]).len(), 1);
+    assert_eq!(reader.during(8940, &["!app_unavailable:shop=partly down"]), NOTHING);
+    assert_eq!(reader.during(9000, &["!app_unavailable:shop=down"]), ["9020 critical app_unavailable:shop"]);
+}
+
+#[test]
 fn a_flapping_service_sends_few_notices_and_another_cause_is_still_sent() {
     let mut reader = Reader::new();
     let mut notices = Vec::new();

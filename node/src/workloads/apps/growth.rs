@@ -1,6 +1,11 @@
 //! Keeps what a project's instances, builds and unpacked packages write within its [share of the system disk](scp_host::space).
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use scp_app::{AppDisk, Ballast};
 use scp_host::space::Space;
@@ -15,6 +20,10 @@ use crate::{machine::Published, services::Service};
 const WRITE_BYTES_A_SECOND: u64 = 2 << 30;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// What the log of each stopped application says.
+const STOPPED_NOTE: &str = "the project's temporary files have reached its share of this server's system disk. Writes \
+                            outside shares fail until the project deletes some, or the server has more space";
 
 /// The ballast on each stopped disk, by its device.
 type Stopped = BTreeMap<u64, Ballast>;
@@ -38,30 +47,39 @@ fn must_stop(space: Space, used_bytes: u64) -> bool {
     used_bytes > fair::little(space.size_bytes) / 4 && space.room_bytes(used_bytes) < used_bytes
 }
 
-/// Returns the ballast that must stay.
-fn stop_disks(state: &State, space: Space, disks: Vec<AppDisk>, mut before: Stopped) -> io::Result<Stopped> {
+/// Updates the ballast, and returns the space that it has measured. After an error, all ballast stays.
+fn stop_disks(apps: &Applications, state: &State, stopped: &mut Stopped) -> io::Result<Space> {
+    let space = apps.images.disk().space()?;
     let mut by_project: BTreeMap<ProjectId, Vec<AppDisk>> = BTreeMap::new();
-    for disk in disks {
+    for disk in apps.instances.disks()? {
         if let Some(project) = state.app(disk.app).and_then(|app| app.resource.project) {
             by_project.entry(project).or_default().push(disk);
         }
     }
 
-    let mut stopped = Stopped::new();
+    let mut before = std::mem::take(stopped);
     for (project, disks) in by_project {
-        let used = disks.iter().map(|disk| disk.used_bytes(before.get(&disk.device)));
-        if !must_stop(space, used.sum::<io::Result<u64>>()?) {
+        // One broken disk must not let the others grow, here and below.
+        let used = disks.iter().filter_map(|disk| disk.used_bytes(before.get(&disk.device)).ok());
+        if !must_stop(space, used.sum()) {
             continue;
         }
+
+        let mut newly_stopped = BTreeSet::new();
         for disk in disks {
-            match before.remove(&disk.device).map_or_else(|| disk.stop_growth(), Ok) {
-                Ok(ballast) => drop(stopped.insert(disk.device, ballast)),
-                // One disk, for example without free inodes, must not let the others grow.
-                Err(error) => tracing::debug!(%project, %error, "a temporary disk cannot be stopped"),
+            if let Some(ballast) = before.remove(&disk.device) {
+                stopped.insert(disk.device, ballast);
+            } else if let Ok(ballast) = disk.stop_growth() {
+                stopped.insert(disk.device, ballast);
+                newly_stopped.insert(disk.app);
             }
         }
+        for app in newly_stopped {
+            tracing::warn!(%project, %app, "temporary disks stop growing, because the system disk is short of space");
+            apps.instances.note(app, "disk", STOPPED_NOTE);
+        }
     }
-    Ok(stopped)
+    Ok(space)
 }
 
 impl Service for DiskGrowth {
@@ -71,22 +89,14 @@ impl Service for DiskGrowth {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let apps = self.apps.clone();
         let state = self.published.state();
-        let was_calm = self.stopped.is_empty();
-        let before = std::mem::take(&mut self.stopped);
-        let measure = move || {
-            let space = apps.images.disk().space()?;
-            io::Result::Ok((space, stop_disks(&state, space, apps.instances.disks()?, before)?))
-        };
-        let (space, stopped) = spawn_blocking(measure).await??;
-
-        if was_calm && !stopped.is_empty() {
-            tracing::warn!(
-                "the system disk is short of space, so some applications' temporary disks stop growing"
-            );
-        }
-        let safe_for = Duration::from_secs(space.room_bytes(u64::MAX) / WRITE_BYTES_A_SECOND);
-        self.pause = if stopped.is_empty() { safe_for.clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        let mut stopped = std::mem::take(&mut self.stopped);
+        let measure = move || (stop_disks(&apps, &state, &mut stopped), stopped);
+        let (space, stopped) = spawn_blocking(measure).await?;
         self.stopped = stopped;
+        let space = space?;
+
+        let safe_for = Duration::from_secs(space.room_bytes(u64::MAX) / WRITE_BYTES_A_SECOND);
+        self.pause = if self.stopped.is_empty() { safe_for.clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
         Ok(())
     }
 

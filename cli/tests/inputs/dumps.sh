@@ -75,7 +75,8 @@ run_page() { scpctl app run "$1" -- sh -c 'for page; do php $page; done' sh "${@
 import_while_connected() {
     local name=after-$1
     move_unchanged "$name" "$1" "$2" oldapp --db "$3" && eventually shows "$2" app show "$name" || return
+    scpctl db user password "$name" "$name" --wait | password | tee pg.after >my.after
     scpctl app run "$name" -- php index.php stay >"$name.out" 2>&1 &
-    eventually grep connected "$name.out" && scpctl db import "$name" "dumps/$4" && wait $! && cat "$name.out" &&
+    eventually grep connected "$name.out" && AS=after db import "$name" "dumps/$4" && wait $! && cat "$name.out" &&
         run_page "$name" index.php && scpctl app delete "$name" --purge && scpctl db delete "$name" --yes --purge
 }

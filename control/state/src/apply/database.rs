@@ -246,8 +246,13 @@ impl Change<'_> {
         let is_needed =
             |node, member: &Member| member.is_confirmed && !may_be_alone && !has_failed(node, member);
         let has_others = status.members.values().any(|member| member.is_confirmed && !member.is_leaving);
+        // An asynchronous primary counts no acknowledgements, so it never reports that it has stopped counting a member's.
+        let is_async = |database: &Database| database.durability == Durability::Local;
+        let is_counted =
+            self.state.level < Level::FIFTH || !self.state.spec_of::<Database>(id).is_some_and(is_async);
         let left = status.members.iter().filter(|(node, member)| {
-            member.is_leaving && !(is_needed(**node, member) || member.is_confirmed && has_others)
+            member.is_leaving
+                && !(is_needed(**node, member) || member.is_confirmed && has_others && is_counted)
         });
         let left: Vec<NodeId> = left.map(|(node, _)| *node).collect();
         left.into_iter().for_each(|node| self.take_member_off(id, node));

@@ -180,6 +180,7 @@ const LONG_SEEDS: [&str; 11] = [
 ///   failover of a hung primary beyond the simulator's limit.
 /// - 91 and 108 with data faults: the simulator compared the states of a city that had not settled.
 /// - 159 with data faults: a simulated replica lagged by every row, and none was acknowledged when it caught up.
+/// - 6 with departures: a member of an asynchronous database never left its drained server.
 /// - 86 with applications: the simulator did not retry a command that an overloaded leader had refused.
 /// - 191 with applications: a stop just after a disk's failure cancelled openraft's shutdown, and its callers panicked.
 pub fn seeds() -> Result<Counts> {

@@ -125,6 +125,11 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        // A refused attempt frees nothing. It must not wake those who wait, or each would wake itself.
+        if self.amount == 0 {
+            return;
+        }
+
         self.slots.ledger.send_modify(|ledger| {
             ledger.taken -= self.amount;
             let held = ledger.held.remove(&self.holder).unwrap_or(0) - self.amount;

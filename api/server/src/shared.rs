@@ -99,7 +99,7 @@ pub struct Shared {
     pub(crate) runners: Runners,
     pub(crate) resumable: Sessions,
     pub(crate) requests: Arc<Semaphore>,
-    /// Those of the requests whose caller is known.
+    /// The slots of the requests whose caller is known.
     pub(crate) callers: Slots,
     pub(crate) watches: Slots,
     pub(crate) uploads: Slots,

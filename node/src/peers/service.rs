@@ -9,7 +9,8 @@ use scp_api::native::Native;
 use scp_cluster::{
     VmStats,
     audit::AuditCheck,
-    requests::{NodeRequest, Request},
+    probe::Outcome,
+    requests::{NodeRequest, Request, RunProbes},
 };
 use scp_database::Databases;
 use scp_drivers::console::ConsoleError;
@@ -368,6 +369,11 @@ impl Parts {
         Ok(apps.chap_password(&self.admitter.proposer.published.state(), export))
     }
 
+    async fn run_probes(&self, request: &RunProbes) -> Vec<Outcome> {
+        let state = self.admitter.proposer.published.state();
+        probes::answer(&self.probes, &self.engines, &state, request).await
+    }
+
     async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
         let (proposer, engines) = (&self.admitter.proposer, &self.engines);
         let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));
@@ -402,9 +408,7 @@ impl Parts {
             NodeRequest::InspectCertificate(it) => {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
-            NodeRequest::RunProbes(it) => {
-                it.reply(&probes::answer(&self.probes, engines, &proposer.published.state(), &it).await)
-            }
+            NodeRequest::RunProbes(it) => it.reply(&self.run_probes(&it).await),
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
             NodeRequest::PrepareAuthority(it) => {
                 it.reply(&crate::succession::prepare(proposer, &self.issuer, it.stolen).await)

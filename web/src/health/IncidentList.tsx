@@ -15,7 +15,13 @@ import { Ago, Link, ManualLink, Phase } from "../ui/parts";
 import { type Incident, incidentsOf, isCritical, LOST, subjectOf } from "./incidents";
 import { topicOf } from "./topics";
 
-const ROUTES = { application: "apps", database: "databases", share: "shares", vm: "vms", load_balancer: "load-balancers" };
+const ROUTES = {
+  application: "apps",
+  database: "databases",
+  share: "shares",
+  vm: "vms",
+  load_balancer: "load-balancers",
+};
 const SHOWN_MAX = 8;
 const PAGES: Record<string, [Label, () => boolean]> = {
   apps: ["Applications", may.seeWorkloads],

@@ -101,7 +101,8 @@ pub async fn perform(
     prefer: Prefer,
 ) -> Result<Option<Response>, Problem> {
     if call.state.level < Level::FOURTH {
-        let (_place, mut run) = (upload_place(call, work.project().into())?, Run::unrecorded(call.clone()));
+        let _place = upload_place(call, work.project().into())?;
+        let mut run = Run::unrecorded(call.clone());
         let outcome = execute(&mut run, &work).await;
         run.undo_unrecorded().await;
         call.state = run.call.cluster().read(Consistency::Stale).await?.state;

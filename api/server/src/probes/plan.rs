@@ -142,7 +142,9 @@ fn add_web_probes(
 ) {
     let settings = state.app_settings();
     let floating = settings.address.map(|(_, address)| address);
-    if let Some(floating) = floating.filter(|_| state.apps.router_node.is_none()) {
+    if let Some(floating) = floating
+        && state.apps.router_node.is_none()
+    {
         service.probes = Err(failed(format!("no server has the router's address {floating}")));
         return;
     }

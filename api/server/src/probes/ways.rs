@@ -79,9 +79,10 @@ pub(super) fn to_site(state: &State, site: &Site, entrances: &[Entrance]) -> Vec
     let settings = state.app_settings();
     let routes = state.routes_of(site);
     let hosts: BTreeSet<&str> = routes.iter().take(ROUTES_MAX).map(|route| route.host.as_str()).collect();
-    let Some((first, rest)) = entrances.split_first().filter(|_| !hosts.is_empty()) else {
+    let Some((first, rest)) = entrances.split_first() else { return Vec::new() };
+    if hosts.is_empty() {
         return Vec::new();
-    };
+    }
 
     // All routers have the same certificates, so one is asked for them.
     let mut addresses: Vec<Probe> =

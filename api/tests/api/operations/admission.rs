@@ -115,11 +115,10 @@ async fn a_step_waits_as_long_as_its_user_has_requested() {
 
 /// On `no_room`, `scpctl` streams the dump itself, so a project at its quota still gets its data.
 #[tokio::test(start_paused = true)]
-async fn an_export_beyond_the_quota_ends_with_no_room() {
+async fn an_export_beyond_the_quota_is_refused_with_no_room() {
     let city = with_database().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 0 })).await.ok();
-    let failed = perform(&city, "member", export()).await;
-    assert_eq!(failed["error"]["code"], "no_room", "{failed}");
+    city.post("member", "/v1/operations", export()).await.problem("no_room");
 }
 
 #[tokio::test(start_paused = true)]

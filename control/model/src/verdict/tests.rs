@@ -1,3 +1,5 @@
+//! Tests of the verdict: which evidence gives which state and cause.
+
 use proptest::{
     collection::vec,
     prelude::{Just, Strategy, prop_assert, prop_assert_eq, prop_oneof, proptest},

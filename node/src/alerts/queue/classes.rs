@@ -14,9 +14,9 @@ pub(super) enum Class {
     },
     /// Often the result of an outage, and therefore not sent during a recent one.
     Symptom,
-    /// The expected result of planned work or of a lost server, which the city mends by itself. It is not sent while a
-    /// server or a disk is lost.
-    Mending,
+    /// The expected result of planned work or of a lost server, which the city repairs by itself. It is not sent while
+    /// a server or a disk is lost.
+    Repairing,
     /// A server that was switched off on purpose.
     DrainedServer,
     Other,
@@ -58,7 +58,7 @@ impl Class {
                 | "tunnels_unconfirmed"
                 | "volume_restoring"
                 | "volume_under_replicated",
-            ) => Self::Mending,
+            ) => Self::Repairing,
             (Severity::Warning, _) => Self::Other,
         }
     }
@@ -68,7 +68,7 @@ impl Class {
         match self {
             Self::Outage | Self::Repetition { .. } => 1,
             Self::Symptom | Self::Other => 3,
-            Self::Mending | Self::DrainedServer => LONG,
+            Self::Repairing | Self::DrainedServer => LONG,
         }
     }
 }

@@ -269,7 +269,7 @@ impl Queue {
             let mut outage = self.begin(&critical, situation, told);
             let has_loss = critical.iter().any(|warning| costs_replicas(warning));
             let is_related = |warning: &Warning| {
-                is_lost_server(warning) || has_loss && Class::of(warning) == Class::Mending
+                is_lost_server(warning) || has_loss && Class::of(warning) == Class::Repairing
             };
             outage
                 .warnings
@@ -335,7 +335,7 @@ impl Queue {
             Class::Outage | Class::DrainedServer | Class::Other => true,
             Class::Repetition { of } => situation.warnings.iter().all(|other| other.code != of),
             Class::Symptom => self.has_waited(self.outage_at, class.delays()),
-            Class::Mending => self.has_waited(self.loss_at, class.delays()),
+            Class::Repairing => self.has_waited(self.loss_at, class.delays()),
         };
         stands_alone && has_lasted(class.delays())
     }

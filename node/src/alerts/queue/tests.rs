@@ -1,3 +1,5 @@
+//! Tests of which notices are due, and when.
+
 use super::*;
 
 /// A time at which the clock is far from zero, as a real one is.
@@ -93,7 +95,8 @@ fn a_brief_outage_sends_nothing_and_one_that_keeps_returning_is_sent() {
 #[test]
 fn a_dead_server_is_one_notice_and_its_return_another() {
     let mut reader = Reader::new();
-    let (server, replicas) = ("!node_down:n2", "volume_under_replicated");
+    let server = "!node_down:n2";
+    let replicas = "volume_under_replicated";
     assert_eq!(reader.during(10, &["!app_unavailable:shop", "services_unchecked"]), NOTHING);
     assert_eq!(
         reader.during(20, &["!app_unavailable:shop", "!database_unavailable:orders", server, replicas]),
@@ -110,7 +113,8 @@ fn a_dead_server_is_one_notice_and_its_return_another() {
 #[test]
 fn a_service_that_fails_again_while_a_server_is_still_down_is_sent_again() {
     let mut reader = Reader::new();
-    let (server, shop) = ("!node_down:n2", "!app_unavailable:shop");
+    let server = "!node_down:n2";
+    let shop = "!app_unavailable:shop";
     assert_eq!(reader.during(30, &[server, shop]).len(), 1);
     assert_eq!(reader.during(7170, &[server]), NOTHING);
     reader.queue = Queue::new(20_000);

@@ -206,7 +206,11 @@ pub(crate) async fn load_balancer_health(
 
 /// Whether a member passes its health check. `None` if it does not run, or if the result is unknown.
 async fn is_healthy(call: &Call, balancer: &Resource, vm: &Vm) -> Option<bool> {
-    let at = vm.placement.filter(|_| vm.status.phase == VmPhase::Running)?;
+    if vm.status.phase != VmPhase::Running {
+        return None;
+    }
+
+    let at = vm.placement?;
     let request =
         GetBackendHealth { pool: pool_name(balancer.key()), backend: member_id(balancer.id, at.epoch) };
     tokio::time::timeout(QUICK, call.cluster().call(at.node, request, QUICK)).await.ok()?.ok()?

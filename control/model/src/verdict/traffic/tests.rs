@@ -1,3 +1,5 @@
+//! Tests of the judgement of visitors' requests.
+
 use super::*;
 
 /// One request: its visitor, its method and URL, and its answer.

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use scp_api::cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE};
+use scp_api::{
+    cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE},
+    probe::Outcome,
+};
 use scp_model::{
     Digest, Epoch, NodeId, ProjectId, Report, ResourceId, Unit,
     database::{Engine, Member, MemberPhase},
@@ -14,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     city::FakeCity,
-    status::{answers, is_silent, stale, three},
+    status::{answers, is_silent, stale, stale_with_names, three},
 };
 
 const HEALTHY: &str = "Healthy. Survives any 1 node. 3 nodes, 3 voters.";
@@ -36,7 +39,7 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
     let (city, [first, second, _]) = three().await;
     let city = city.rise();
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
-    assert_eq!(stale(&city).await.0, HEALTHY, "a new volume holds no data");
+    assert_eq!(stale_with_names(&city).await.0, HEALTHY, "a new volume holds no data");
     let (since, storage) = (city.cluster.snapshot().time, ReplicaStorage::default());
     let good = Replica {
         epoch: Epoch(1),
@@ -55,18 +58,18 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
         state.derived.seats.extend([first, second].map(|node| (node, Unit::Replica(id))));
     };
     has(good);
-    assert_eq!(stale(&city).await.0, HEALTHY);
+    assert_eq!(stale_with_names(&city).await.0, HEALTHY);
     for (replica, why) in [
         (Replica { is_in_sync: false, ..good }, "is not in sync yet"),
         (Replica { defect: Some(Defect::Corrupt), ..good }, "has damaged metadata"),
     ] {
         has(replica);
-        assert_eq!(stale(&city).await.0, EXPOSED);
+        assert_eq!(stale_with_names(&city).await.0, EXPOSED);
         let message = format!("1 volume on fewer servers than wanted: archive (the replica on second {why})");
         assert_eq!(warning(&city, "volume_under_replicated").await["message"], message);
     }
     has(Replica { storage: ReplicaStorage { damaged_blocks: 1, ..storage }, ..good });
-    assert_eq!(stale(&city).await.0, EXPOSED);
+    assert_eq!(stale_with_names(&city).await.0, EXPOSED);
 }
 
 #[tokio::test]
@@ -90,18 +93,22 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
         state.derived.seats.extend(nodes.map(|node| (node, Unit::Member(id))));
     };
     has(3);
-    assert_eq!(stale(&city).await.0, HEALTHY.replacen(". ", ". 1 database works. ", 1));
+    assert_eq!(stale_with_names(&city).await.0, HEALTHY.replacen(". ", ". 1 database works. ", 1));
     has(2);
-    let (sentence, codes) = stale(&city).await;
+    let (sentence, codes) = stale_with_names(&city).await;
     assert!(
         sentence.starts_with("Works, with 1 warning. 1 database works. Survives any 1 node."),
         "{sentence}"
     );
     assert_eq!(codes, ["database_under_replicated"]);
+
+    // Without a replica, commits wait. That is an outage once the database is no longer new.
     has(1);
+    city.cluster.advance_ms(11 * 60_000);
+    *city.cluster.probes.lock().expect("no panic") = |_| Some(Outcome::Failed("commits wait".into()));
     assert_eq!(
-        stale(&city).await.0,
-        "Works, with 1 warning. 1 database works. Losing n1 would stop database ledger. 3 nodes, 3 voters."
+        stale_with_names(&city).await.0,
+        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger."
     );
     {
         let mut state = city.cluster.state.lock().expect("no panic");
@@ -109,7 +116,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
         (status.former, status.generation) = (status.primary.take(), 1);
     }
     assert_eq!(
-        stale(&city).await.0,
+        stale_with_names(&city).await.0,
         "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger."
     );
 }

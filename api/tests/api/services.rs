@@ -19,7 +19,7 @@ use crate::{
     apps,
     city::FakeCity,
     redundancy::{create, warning},
-    status::{is_silent, stale, three},
+    status::{is_silent, stale_with_names, three},
 };
 
 fn set_probes(city: &FakeCity, outcome: fn(&Target) -> Option<Outcome>) {
@@ -27,7 +27,7 @@ fn set_probes(city: &FakeCity, outcome: fn(&Target) -> Option<Outcome>) {
 }
 
 async fn assert_begins(city: &FakeCity, expected: &str) {
-    let sentence = stale(city).await.0;
+    let sentence = stale_with_names(city).await.0;
     assert!(sentence.starts_with(expected), "{sentence}");
 }
 
@@ -58,14 +58,14 @@ async fn shop() -> (FakeCity, [NodeId; 3]) {
     .await;
     let bind = json!({ "database": "ledger", "user": "ledger", "schema": "ledger", "password": password });
     apps::push(&city, "member", "shop", json!({ "bind": [bind] })).await.ok();
-    assert!(stale(&city).await.0.contains("1 application and 1 database are starting."));
+    assert!(stale_with_names(&city).await.0.contains("1 application and 1 database are starting."));
     apps::go_live(&city);
     {
         let mut state = city.cluster.state.lock().expect("no panic");
         let status = state.storage.databases.get_mut(&id).expect("it was created");
         (status.primary, status.generation) = (Some(nodes[1]), 1);
     }
-    assert!(stale(&city).await.0.contains("1 application and 1 database work."));
+    assert!(stale_with_names(&city).await.0.contains("1 application and 1 database work."));
     (city, nodes)
 }
 
@@ -132,14 +132,16 @@ async fn a_planned_switchover_is_a_pause_until_it_takes_too_long() {
     let (city, _) = shop().await;
     {
         let mut state = city.cluster.state.lock().expect("no panic");
+        let now = state.time;
         let id = *state.storage.databases.keys().next().expect("it was created");
         let status = state.storage.databases.get_mut(&id).expect("it was found");
+        status.since = now;
         status.former = status.primary.take();
         status.is_planned = true;
         status.members =
             status.former.into_iter().map(|node| (node, Member::new(Epoch(1), status.since))).collect();
     }
-    let (sentence, warnings) = stale(&city).await;
+    let (sentence, warnings) = stale_with_names(&city).await;
     assert!(sentence.contains("1 application and 1 database are paused (ledger, shop)."), "{sentence}");
     assert!(!warnings.iter().any(|code| code.ends_with("_unavailable")), "{warnings:?}");
 
@@ -222,7 +224,7 @@ async fn a_new_database_is_starting_until_its_primary_fails() {
             status.primary = Some(first);
             status.members = [(first, member(phase)), (second, member(MemberPhase::Failing))].into();
         }
-        let sentence = stale(&city).await.0;
+        let sentence = stale_with_names(&city).await.0;
         assert!(sentence.contains(expected), "{sentence}");
     }
 }
@@ -320,7 +322,7 @@ async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
     let settings = json!({ "member_port": 80, "add_members": ["web"] });
     create(&city, "/v1/load-balancers", json!({ "name": "front", "protocol": "http", "settings": settings }))
         .await;
-    let warns = async || stale(&city).await.1.contains(&"load_balancer_unavailable".into());
+    let warns = async || stale_with_names(&city).await.1.contains(&"load_balancer_unavailable".into());
     set_probes(&city, |it| {
         Some(if matches!(it, Target::Member { .. }) {
             Outcome::Failed("refused".into())

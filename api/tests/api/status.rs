@@ -87,7 +87,16 @@ pub fn is_silent(city: &FakeCity, node: NodeId) {
 
 /// Reads the status as an operator, without a quorum check. Returns its summary and its warning codes.
 pub async fn stale(city: &FakeCity) -> (String, Vec<String>) {
-    let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
+    stale_for(city, "operator").await
+}
+
+/// The same for an administrator, who may read the names of services.
+pub async fn stale_with_names(city: &FakeCity) -> (String, Vec<String>) {
+    stale_for(city, "admin").await
+}
+
+async fn stale_for(city: &FakeCity, user: &str) -> (String, Vec<String>) {
+    let status = city.get(user, "/v1/status?consistency=stale").await.ok();
     let warnings = status["warnings"].as_array().expect("warnings");
     let codes = warnings.iter().map(|warning| warning["code"].as_str().expect("a code").to_owned());
     (status["sentence"].as_str().expect("a sentence").to_owned(), codes.collect())

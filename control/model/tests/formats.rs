@@ -21,7 +21,7 @@ const ROOTS: [&str; 4] = ["Proposal", "Row", "AuditNote", "Answer"];
 
 /// Types that are not stored, but have the same name as a stored type. They belong to messages, or to the
 /// configuration that nodes derive.
-const NAMESAKES: [(&str, &str); 7] = [
+const NAMESAKES: [(&str, &str); 8] = [
     ("app/order.rs", "Work"),
     ("network/node.rs", "Policy"),
     ("network/node.rs", "Router"),
@@ -29,6 +29,7 @@ const NAMESAKES: [(&str, &str); 7] = [
     ("network/node.rs", "Subnet"),
     ("endpoint.rs", "Place"),
     ("staff.rs", "Person"),
+    ("verdict/traffic/mod.rs", "Failures"),
 ];
 
 /// A field of a struct or a variant of an enum.

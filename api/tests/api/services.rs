@@ -84,7 +84,9 @@ async fn an_application_is_down_with_its_database_or_its_router() {
     let probe = city.get("member", "/v1/apps/shop/probe").await.ok();
     assert_eq!((&probe["state"], &probe["reason"]), (&json!("down"), &json!("database ledger: no space")));
     let own = city.get("member", "/v1/status").await.ok();
-    assert_eq!(own["warnings"][0]["message"], "application shop is down: database ledger: no space");
+    let warnings = own["warnings"].as_array().expect("warnings");
+    let of_shop = warnings.iter().find(|warning| warning["code"] == "app_unavailable").expect("it is down");
+    assert_eq!(of_shop["message"], "application shop is down: database ledger: no space");
     let operators = city.get("operator", "/v1/status").await.ok();
     assert!(
         !operators["services"].to_string().contains("ledger")

@@ -88,5 +88,5 @@ async fn visitors_requests_are_recorded_for_the_verdict_and_probes_are_not() {
 
     assert_eq!(get("/crash?password=secret").await.status, 502);
     let record = format!("{:?}", rig.near.router.traffic().await.unwrap()[POOL]);
-    assert!(record.contains(r#"path: "/crash", fault: Status(502), count: 1"#), "{record}");
+    assert!(record.contains(r#"path: "/crash?password=*", fault: Status(502), count: 1"#), "{record}");
 }

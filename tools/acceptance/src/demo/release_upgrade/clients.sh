@@ -43,7 +43,13 @@ bookkeeper() {
     local answer
     [ -n "${SESSION_PID:-}" ] || { coproc SESSION { LIMIT_S=infinity ledger 2>bookkeeper.errors; }; }
     echo "INSERT INTO entries VALUES ('bookkeeper', $1) RETURNING number;" >&"${SESSION[1]}" &&
-        read -rt $REQUEST_S answer <&"${SESSION[0]}" && [ "$answer" = "$1" ] || { cat bookkeeper.errors >&2 && false; }
+        read -rt $REQUEST_S answer <&"${SESSION[0]}" && [ "$answer" = "$1" ] && return
+
+    # After a timeout, psql still awaits the answer.
+    local session=${SESSION_PID:-}
+    [ -z "$session" ] || { pkill -P "$session"; wait "$session"; }
+    cat bookkeeper.errors >&2
+    false
 }
 
 # run_client NAME: writes a line `ok|failed NUMBER SECONDS END [ERROR]` for each request.

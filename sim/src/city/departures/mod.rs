@@ -39,9 +39,9 @@ const FAILOVER_WINDOWS: usize = 8;
 struct Watch {
     /// The services that worked before.
     services: BTreeSet<Subject>,
-    /// Those that did not work in some window.
+    /// The services that did not work in some window.
     interrupted: BTreeSet<Subject>,
-    /// Those that did not work in the last window.
+    /// The services that did not work in the last window.
     failing: BTreeSet<Subject>,
 }
 

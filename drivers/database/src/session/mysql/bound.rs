@@ -36,6 +36,7 @@ fn is_system(name: &str) -> bool {
 pub(super) enum Refusal {
     Login,
     Name,
+    Compression,
 }
 
 pub(super) struct Bound {

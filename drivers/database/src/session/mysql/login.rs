@@ -238,6 +238,10 @@ impl Offer<'_> {
         }
 
         if is_bound_user && let Some(user) = bound.restricted_user(&mut ends.engine).await? {
+            // Restricted users have no password at the engine, so the proxy must see each change of user.
+            if capabilities(&head, IN_ANSWER) & COMPRESSION != 0 {
+                return Ok(Err(Refusal::Compression));
+            }
             login = Login { head, user, digest: Vec::new() };
             ends.kind = ConnectionKind::Restricted;
         } else if login.head == head {
@@ -263,6 +267,11 @@ impl Offer<'_> {
                     ACCESS_DENIED,
                     format!("#28000Access denied for user '{}' (using password: {used})", self.user),
                 )
+            }
+            Refusal::Compression => {
+                let why = "a user with restricted grants cannot compress its connection";
+                let remedy = "remove MYSQLI_CLIENT_COMPRESS, PDO::MYSQL_ATTR_COMPRESS or useCompression";
+                (ACCESS_DENIED, format!("#28000Access denied for user '{}': {why}; {remedy}", self.user))
             }
             Refusal::Name => {
                 let name = String::from_utf8_lossy(self.hello.database);

@@ -431,7 +431,6 @@ pub(crate) fn unamended(command: &Command) -> &Command {
 
 /// Whether an administrator may apply the command to any project, because it neither discloses nor destroys
 /// data.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn is_upkeep(command: &Command) -> bool {
     // Changing an operation needs no approval, because each of its steps is checked separately. Cancelling is
     // the exception: it deletes what the operation has created.

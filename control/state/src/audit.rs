@@ -217,73 +217,118 @@ pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
 }
 
 /// The object that a command acts on.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 pub fn subject_of(command: &Command) -> Subject {
     let resource = |kind, id| Subject::Resource(ResourceKey { kind, id });
     match command {
-        Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
-        | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_) | Command::ChangeSettings(_) | Command::ReplaceAuthority(_)
-        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_)
-        | Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) | Command::ChangeVault(_) => Subject::City,
+        Command::InitCity(_)
+        | Command::SetOvercommit(_)
+        | Command::AllowDatabaseExtension(_)
+        | Command::SetJoinApproval(_)
+        | Command::MoveRouterAddress(_)
+        | Command::CorrectTime(_)
+        | Command::ChangeSettings(_)
+        | Command::ReplaceAuthority(_)
+        | Command::SetLegalBasis(_)
+        | Command::ChangeDirectory(_)
+        | Command::SetRecoveryKey(_)
+        | Command::DealSecret(_)
+        | Command::ChangeTarget(_)
+        | Command::ReportTarget(_)
+        | Command::ConfirmErasure(_)
+        | Command::SetController(_)
+        | Command::SetTunnelEncryption(_)
+        | Command::ChangeVault(_) => Subject::City,
         Command::ChangeLogins(it) => it.subject(),
         Command::SealSecrets(it) => holder_subject(&it.holder),
-        Command::HoldEvacuation(HoldEvacuation { node, .. }) | Command::ApproveJoin(ApproveJoin { node, .. }) => Subject::Node(*node),
+        Command::HoldEvacuation(HoldEvacuation { node, .. })
+        | Command::ApproveJoin(ApproveJoin { node, .. }) => Subject::Node(*node),
         Command::ReportVault(it) => restored_from_vault(&it.report).map_or(Subject::City, Subject::Resource),
         Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::RequestApproval(it) => it.need.project.map_or(Subject::City, Subject::Project),
         Command::DecideApproval(it) => it.project.map_or(Subject::City, Subject::Project),
-        Command::OpenEmergencyAccess(OpenEmergencyAccess { project, .. }) | Command::EraseProject(EraseProject { id: project, .. }) => Subject::Project(*project),
+        Command::OpenEmergencyAccess(OpenEmergencyAccess { project, .. })
+        | Command::EraseProject(EraseProject { id: project, .. }) => Subject::Project(*project),
         Command::ConfirmFolderErasure(it) => resource(Kind::BackupSchedule, it.schedule),
-        Command::CreateJoinToken(CreateJoinToken { id, .. }) | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
+        Command::CreateJoinToken(CreateJoinToken { id, .. })
+        | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),
         Command::ChangeEgress(it) => Subject::Project(it.project),
         Command::RecordVmSnapshot(it) => Subject::Vm(it.vm),
-        Command::RevertVm(RevertVm { vm, .. }) | Command::DeleteVm(DeleteVm { vm, .. }) | Command::MigrateVm(MigrateVm { vm, .. }) => Subject::Vm(*vm),
+        Command::RevertVm(RevertVm { vm, .. })
+        | Command::DeleteVm(DeleteVm { vm, .. })
+        | Command::MigrateVm(MigrateVm { vm, .. }) => Subject::Vm(*vm),
         Command::AdmitNode(it) => Subject::Node(it.node),
         Command::UpdateNode(it) => Subject::Node(it.node),
-        Command::SetNodeSchedulable(SetNodeSchedulable { node, .. }) | Command::DrainNode(DrainNode { node, .. }) => Subject::Node(*node),
-        Command::MarkNodeDown(MarkNodeDown { node, .. }) | Command::MarkNodeUp(MarkNodeUp { node, .. }) => Subject::Node(*node),
-        Command::RemoveNode(RemoveNode { node, .. }) | Command::RemoveDisk(RemoveDisk { node, .. }) => Subject::Node(*node),
+        Command::SetNodeSchedulable(SetNodeSchedulable { node, .. })
+        | Command::DrainNode(DrainNode { node, .. }) => Subject::Node(*node),
+        Command::MarkNodeDown(MarkNodeDown { node, .. }) | Command::MarkNodeUp(MarkNodeUp { node, .. }) => {
+            Subject::Node(*node)
+        }
+        Command::RemoveNode(RemoveNode { node, .. }) | Command::RemoveDisk(RemoveDisk { node, .. }) => {
+            Subject::Node(*node)
+        }
         Command::Report(it) => Subject::Node(it.node),
-        Command::CreateDepartment(CreateDepartment { id, .. }) | Command::DeleteDepartment(DeleteDepartment { id, .. }) => Subject::Department(*id),
-        Command::CreateProject(CreateProject { id, .. }) | Command::DeleteProject(DeleteProject { id, .. }) => Subject::Project(*id),
-        Command::SetQuota(SetQuota { project, .. }) | Command::SetResourceQuota(SetResourceQuota { project, .. }) => Subject::Project(*project),
+        Command::CreateDepartment(CreateDepartment { id, .. })
+        | Command::DeleteDepartment(DeleteDepartment { id, .. }) => Subject::Department(*id),
+        Command::CreateProject(CreateProject { id, .. })
+        | Command::DeleteProject(DeleteProject { id, .. }) => Subject::Project(*id),
+        Command::SetQuota(SetQuota { project, .. })
+        | Command::SetResourceQuota(SetResourceQuota { project, .. }) => Subject::Project(*project),
         Command::SetDataRules(it) => Subject::Project(it.project),
-        Command::CreateUser(CreateUser { id, .. }) | Command::UpdateUser(UpdateUser { id, .. }) | Command::DeleteUser(DeleteUser { id, .. }) => Subject::User(*id),
-        Command::EndSession(EndSession { user, .. }) | Command::SetTotp(SetTotp { user, .. }) | Command::UseSecondFactor(UseSecondFactor { user, .. }) => Subject::User(*user),
+        Command::CreateUser(CreateUser { id, .. })
+        | Command::UpdateUser(UpdateUser { id, .. })
+        | Command::DeleteUser(DeleteUser { id, .. }) => Subject::User(*id),
+        Command::EndSession(EndSession { user, .. })
+        | Command::SetTotp(SetTotp { user, .. })
+        | Command::UseSecondFactor(UseSecondFactor { user, .. }) => Subject::User(*user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
-        Command::RevokeApiToken(RevokeApiToken { id, .. }) | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. }) | Command::ResumeApiToken(ResumeApiToken { id, .. }) => Subject::ApiToken(*id),
-        Command::CreateKeypair(CreateKeypair { id, .. }) | Command::DeleteKeypair(DeleteKeypair { id, .. }) => Subject::Keypair(*id),
-        Command::CreateFlavor(CreateFlavor { id, .. }) | Command::DeleteFlavor(DeleteFlavor { id, .. }) => Subject::Flavor(*id),
+        Command::RevokeApiToken(RevokeApiToken { id, .. })
+        | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. })
+        | Command::ResumeApiToken(ResumeApiToken { id, .. }) => Subject::ApiToken(*id),
+        Command::CreateKeypair(CreateKeypair { id, .. })
+        | Command::DeleteKeypair(DeleteKeypair { id, .. }) => Subject::Keypair(*id),
+        Command::CreateFlavor(CreateFlavor { id, .. }) | Command::DeleteFlavor(DeleteFlavor { id, .. }) => {
+            Subject::Flavor(*id)
+        }
         Command::CreateImage(it) => Subject::Image(it.id),
         Command::RegisterImage(it) => Subject::Image(it.id),
         Command::FillImage(it) => Subject::Image(it.id),
         Command::ChangeImage(it) => Subject::Image(it.id),
         Command::CreateArchive(it) => Subject::Image(it.id),
-        Command::RetireImage(RetireImage { id, .. }) | Command::DeleteImage(DeleteImage { id, .. })
-        | Command::DeleteArchive(DeleteArchive { id, .. }) | Command::AssignImage(AssignImage { image: id, .. }) => Subject::Image(*id),
+        Command::RetireImage(RetireImage { id, .. })
+        | Command::DeleteImage(DeleteImage { id, .. })
+        | Command::DeleteArchive(DeleteArchive { id, .. })
+        | Command::AssignImage(AssignImage { image: id, .. }) => Subject::Image(*id),
         Command::CreateVm(it) => Subject::Vm(it.id),
         Command::BindVm(BindVm { vm, .. }) | Command::EvacuateVm(EvacuateVm { vm, .. }) => Subject::Vm(*vm),
-        Command::SetVmPower(SetVmPower { vm, .. }) | Command::RebootVm(RebootVm { vm, .. }) => Subject::Vm(*vm),
+        Command::SetVmPower(SetVmPower { vm, .. }) | Command::RebootVm(RebootVm { vm, .. }) => {
+            Subject::Vm(*vm)
+        }
         Command::ControlVm(it) => Subject::Vm(it.vm),
         Command::ChangeVm(it) => Subject::Vm(it.vm),
         Command::CreateResource(it) => resource(it.spec.kind(), it.id),
         Command::StepDatabase(it) => resource(Kind::Database, it.database),
         Command::ChangeResource(it) => resource(it.spec.kind(), it.id),
         Command::DeleteResource(it) => Subject::Resource(it.key),
-        Command::AssignReplica(AssignReplica { volume, .. }) | Command::AcceptReplica(AcceptReplica { volume, .. })
+        Command::AssignReplica(AssignReplica { volume, .. })
+        | Command::AcceptReplica(AcceptReplica { volume, .. })
         | Command::ServeShare(ServeShare { volume, .. }) => resource(Kind::Volume, *volume),
-        Command::AssignMember(AssignMember { database, .. }) | Command::ReplacePrimary(ReplacePrimary { database, .. })
+        Command::AssignMember(AssignMember { database, .. })
+        | Command::ReplacePrimary(ReplacePrimary { database, .. })
         | Command::SetDormant(SetDormant { database, .. }) => resource(Kind::Database, *database),
-        Command::SetDataClass(SetDataClass { subject, .. }) | Command::MoveToTrash(MoveToTrash { subject, .. }) | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })
-        | Command::PurgeFromTrash(PurgeFromTrash { subject, .. }) | Command::SetProtection(SetProtection { subject, .. }) => *subject,
+        Command::SetDataClass(SetDataClass { subject, .. })
+        | Command::MoveToTrash(MoveToTrash { subject, .. })
+        | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })
+        | Command::PurgeFromTrash(PurgeFromTrash { subject, .. })
+        | Command::SetProtection(SetProtection { subject, .. }) => *subject,
         Command::RecordAccess(it) => it.subject,
         Command::RecordAttempt(it) => it.subject,
         Command::CountersignAudit(it) => resource(Kind::Treaty, it.treaty),
         Command::AddDisk(it) => Subject::Node(it.node),
         Command::Amend(it) => it.subject,
         Command::ChangeOperation(it) => it.subject,
-        Command::SetTrashRetention(SetTrashRetention { project, .. }) | Command::AddProjectKey(AddProjectKey { project, .. }) => Subject::Project(*project),
+        Command::SetTrashRetention(SetTrashRetention { project, .. })
+        | Command::AddProjectKey(AddProjectKey { project, .. }) => Subject::Project(*project),
         Command::StepApp(it) => resource(Kind::App, it.app),
         Command::RunTask(it) => resource(Kind::App, it.app),
         Command::CancelTask(it) => resource(Kind::App, it.app),

@@ -54,7 +54,6 @@ fn subject_text(state: &State, subject: &Subject) -> String {
 }
 
 /// The name of the event kind.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn word(kind: &EventKind) -> &'static str {
     match kind {
         EventKind::CityInitialised { .. } => "city_initialised",
@@ -66,25 +65,35 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::NodeDown { .. } => "node_down",
         EventKind::NodeUp => "node_up",
         EventKind::NodeRemoved { .. } => "node_removed",
-        EventKind::JoinTokenCreated | EventKind::JoinTokenUsed { .. } | EventKind::JoinTokenRevoked
-        | EventKind::JoinRequested { .. } | EventKind::JoinApproved { .. } => join_word(kind),
+        EventKind::JoinTokenCreated
+        | EventKind::JoinTokenUsed { .. }
+        | EventKind::JoinTokenRevoked
+        | EventKind::JoinRequested { .. }
+        | EventKind::JoinApproved { .. } => join_word(kind),
         EventKind::ApiTokenCreated { .. } => "api_token_created",
         EventKind::ApiTokenRevoked => "api_token_revoked",
         EventKind::DepartmentCreated { .. } => "department_created",
         EventKind::DepartmentDeleted => "department_deleted",
-        EventKind::ProjectCreated { .. } | EventKind::ProjectQuotaSet | EventKind::ProjectErasureStarted
+        EventKind::ProjectCreated { .. }
+        | EventKind::ProjectQuotaSet
+        | EventKind::ProjectErasureStarted
         | EventKind::ProjectDeleted => project_word(kind),
         EventKind::UserCreated { .. } => "user_created",
         EventKind::UserChanged => "user_changed",
-        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => security_word(kind),
+        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => {
+            security_word(kind)
+        }
         EventKind::UserDeleted => "user_deleted",
         EventKind::KeypairCreated { .. } => "keypair_created",
         EventKind::KeypairDeleted => "keypair_deleted",
         EventKind::FlavorCreated { .. } => "flavor_created",
         EventKind::FlavorDeleted => "flavor_deleted",
         EventKind::ImageCreated { .. } => "image_created",
-        EventKind::ImageAssigned { .. } | EventKind::ImageReplicated { .. } | EventKind::ImageReplicaFailed { .. }
-        | EventKind::ImageUnassigned { .. } | EventKind::ImageReplicaGone { .. } => image_copy_word(kind),
+        EventKind::ImageAssigned { .. }
+        | EventKind::ImageReplicated { .. }
+        | EventKind::ImageReplicaFailed { .. }
+        | EventKind::ImageUnassigned { .. }
+        | EventKind::ImageReplicaGone { .. } => image_copy_word(kind),
         EventKind::ImageChanged => "image_changed",
         EventKind::ImageDeleted => "image_deleted",
         EventKind::VmCreated { .. } => "vm_created",
@@ -116,10 +125,17 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ResourceDeleted { .. } => "deleted",
         EventKind::NetworkRepaired { .. } => "network_repaired",
         EventKind::VolumeOpened { .. } => "volume_opened",
-        EventKind::ReplicaAssigned { .. } | EventKind::ReplicaInSync { .. } | EventKind::ReplicaStale { .. }
-        | EventKind::ReplicaUnassigned { .. } | EventKind::ReplicaAccepted { .. } => replica_word(kind),
-        EventKind::MemberAssigned { .. } | EventKind::MemberConfirmed { .. } | EventKind::MemberUnconfirmed { .. }
-        | EventKind::MemberUnassigned { .. } | EventKind::PrimaryHalted { .. } | EventKind::PrimaryChosen { .. } => member_word(kind),
+        EventKind::ReplicaAssigned { .. }
+        | EventKind::ReplicaInSync { .. }
+        | EventKind::ReplicaStale { .. }
+        | EventKind::ReplicaUnassigned { .. }
+        | EventKind::ReplicaAccepted { .. } => replica_word(kind),
+        EventKind::MemberAssigned { .. }
+        | EventKind::MemberConfirmed { .. }
+        | EventKind::MemberUnconfirmed { .. }
+        | EventKind::MemberUnassigned { .. }
+        | EventKind::PrimaryHalted { .. }
+        | EventKind::PrimaryChosen { .. } => member_word(kind),
         EventKind::DataRulesSet { .. } => "data_rules_set",
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
@@ -206,7 +222,6 @@ fn disk_word(to: &DiskChange) -> &'static str {
 }
 
 /// Describes what happened, as the clause that follows the subject.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn clause(state: &State, kind: &EventKind) -> String {
     let node = |id: &NodeId| node_reference(state, *id).name;
     match kind {
@@ -225,16 +240,29 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::JoinTokenRevoked | EventKind::ApiTokenRevoked => "was revoked".into(),
         EventKind::ProjectQuotaSet => "has a new quota".into(),
         EventKind::UserChanged | EventKind::ResourceChanged | EventKind::ImageChanged => "was changed".into(),
-        EventKind::JoinTokenCreated | EventKind::ApiTokenCreated { .. } | EventKind::DepartmentCreated { .. }
-        | EventKind::ProjectCreated { .. } | EventKind::UserCreated { .. } | EventKind::KeypairCreated { .. }
-        | EventKind::FlavorCreated { .. } | EventKind::ImageCreated { .. } | EventKind::VmCreated { .. }
+        EventKind::JoinTokenCreated
+        | EventKind::ApiTokenCreated { .. }
+        | EventKind::DepartmentCreated { .. }
+        | EventKind::ProjectCreated { .. }
+        | EventKind::UserCreated { .. }
+        | EventKind::KeypairCreated { .. }
+        | EventKind::FlavorCreated { .. }
+        | EventKind::ImageCreated { .. }
+        | EventKind::VmCreated { .. }
         | EventKind::ResourceCreated { .. } => "was created".into(),
-        EventKind::DepartmentDeleted | EventKind::ProjectDeleted | EventKind::UserDeleted
-        | EventKind::KeypairDeleted | EventKind::FlavorDeleted | EventKind::ImageDeleted
+        EventKind::DepartmentDeleted
+        | EventKind::ProjectDeleted
+        | EventKind::UserDeleted
+        | EventKind::KeypairDeleted
+        | EventKind::FlavorDeleted
+        | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
-        EventKind::ImageAssigned { node: id } | EventKind::ImageReplicated { node: id } | EventKind::ImageReplicaFailed { node: id, .. }
-        | EventKind::ImageUnassigned { node: id } | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
+        EventKind::ImageAssigned { node: id }
+        | EventKind::ImageReplicated { node: id }
+        | EventKind::ImageReplicaFailed { node: id, .. }
+        | EventKind::ImageUnassigned { node: id }
+        | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
         EventKind::VmBound { node: id, .. } => format!("was placed on node {}", node(id)),
         EventKind::VmEvacuated { node: id, .. } => format!("was evacuated from node {}", node(id)),
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
@@ -249,10 +277,14 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::Trash(event) => trash::clause(event),
         EventKind::Approval(event) => super::access::approval_clause(event),
         EventKind::ProjectErasureStarted => "is being erased".into(),
-        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => security_clause(kind),
+        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => {
+            security_clause(kind)
+        }
         EventKind::Vm(event) => super::vm_control::event_clause(event),
         EventKind::App(event) => app_notices::clause(state, event),
-        EventKind::RouterAddressMoved { node } => format!("has its router's address on node {}", node_reference(state, *node).name),
+        EventKind::RouterAddressMoved { node } => {
+            format!("has its router's address on node {}", node_reference(state, *node).name)
+        }
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
         EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
         EventKind::EvictionFulfilled { node: id } => format!("was removed from node {}", node(id)),
@@ -406,7 +438,6 @@ fn phase_details(from: VmPhase, to: VmPhase, message: Option<&str>) -> Value {
 }
 
 /// An event's additional details, by name.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn details(state: &State, kind: &EventKind) -> Value {
     match kind {
         EventKind::CityInitialised { name }

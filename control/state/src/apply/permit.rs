@@ -62,7 +62,6 @@ enum Speaker {
     Stranger,
 }
 
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn speaker(command: &Command) -> Speaker {
     match command {
         Command::Report(batch) => Speaker::Only(batch.node),
@@ -70,13 +69,21 @@ fn speaker(command: &Command) -> Speaker {
         Command::AddProjectKey(add) => Speaker::Only(add.node),
         Command::ConfirmErasure(confirm) => confirm.node.map_or(Speaker::Owner, Speaker::Only),
         Command::SetRecoveryKey(_) | Command::SetController(_) => Speaker::Owner,
-        Command::SetTunnelEncryption(_) | Command::ChangeSettings(_) | Command::HoldEvacuation(_) => Speaker::Owner,
+        Command::SetTunnelEncryption(_) | Command::ChangeSettings(_) | Command::HoldEvacuation(_) => {
+            Speaker::Owner
+        }
         Command::ChangeVault(_) | Command::StepDatabase(_) => Speaker::Owner,
-        Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) => Speaker::Owner,
+        Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) => {
+            Speaker::Owner
+        }
         Command::ChangeOperation(it) => match it.change {
-            OperationChange::Start { .. } | OperationChange::Assign { .. } | OperationChange::Cancel => Speaker::Owner,
+            OperationChange::Start { .. } | OperationChange::Assign { .. } | OperationChange::Cancel => {
+                Speaker::Owner
+            }
             OperationChange::Renew | OperationChange::Release => Speaker::Owner,
-            OperationChange::Claim { runner, .. } | OperationChange::Update { runner, .. } => Speaker::Only(runner),
+            OperationChange::Claim { runner, .. } | OperationChange::Update { runner, .. } => {
+                Speaker::Only(runner)
+            }
             OperationChange::Fail { runner, .. } => Speaker::Node(runner),
         },
         Command::ChangeTarget(_) => Speaker::Owner,
@@ -84,8 +91,11 @@ fn speaker(command: &Command) -> Speaker {
         Command::NoteLogins(note) => Speaker::Only(note.node),
         Command::ReportVault(report) => Speaker::Only(report.node),
         Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
-        Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
-        | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) => Speaker::Owner,
+        Command::SetTwoPersonRule(_)
+        | Command::RequestApproval(_)
+        | Command::DecideApproval(_)
+        | Command::OpenEmergencyAccess(_)
+        | Command::EraseProject(_) => Speaker::Owner,
         Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),
@@ -98,26 +108,73 @@ fn speaker(command: &Command) -> Speaker {
         Command::CreateArchive(create) => Speaker::Node(create.held_by),
         Command::InitCity(_) | Command::AdmitNode(_) | Command::RequestJoin(_) => Speaker::Stranger,
         Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),
-        Command::SetOvercommit(_) | Command::CreateJoinToken(_) | Command::RevokeJoinToken(_)
-        | Command::ApproveJoin(_) | Command::AllowDatabaseExtension(_) | Command::SetJoinApproval(_)
-        | Command::ChangeEgress(_) | Command::RecordVmSnapshot(_) | Command::RevertVm(_)
-        | Command::AcceptReplica(_) | Command::MarkNodeDown(_) | Command::MarkNodeUp(_)
-        | Command::CreateDepartment(_) | Command::DeleteDepartment(_) | Command::CreateProject(_)
-        | Command::SetQuota(_) | Command::DeleteProject(_) | Command::CreateUser(_)
-        | Command::UpdateUser(_) | Command::DeleteUser(_) | Command::CreateKeypair(_)
-        | Command::DeleteKeypair(_) | Command::CreateFlavor(_) | Command::DeleteFlavor(_)
-        | Command::AssignImage(_) | Command::DeleteImage(_) | Command::CreateVm(_) | Command::BindVm(_)
-        | Command::EvacuateVm(_) | Command::SetVmPower(_) | Command::RebootVm(_) | Command::DeleteVm(_)
-        | Command::MoveToTrash(_) | Command::RestoreFromTrash(_) | Command::PurgeFromTrash(_)
-        | Command::SetTrashRetention(_) | Command::SetProtection(_) | Command::SetDormant(_)
-        | Command::DeleteArchive(_) | Command::StepApp(_) | Command::RunTask(_) | Command::CancelTask(_)
-        | Command::ServeShare(_) | Command::MoveRouterAddress(_) | Command::CreateResource(_)
-        | Command::ChangeResource(_) | Command::DeleteResource(_) | Command::SetResourceQuota(_)
-        | Command::AssignReplica(_) | Command::AssignMember(_) | Command::ReplacePrimary(_)
-        | Command::CorrectTime(_) | Command::SetDataRules(_) | Command::SetDataClass(_)
-        | Command::SetLegalBasis(_) | Command::RecordAccess(_) | Command::AddDisk(_)
-        | Command::RemoveDisk(_) | Command::ChangeVm(_) | Command::CreateApiToken(_)
-        | Command::RevokeApiToken(_) | Command::ResumeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
-        | Command::ControlVm(_) | Command::SetTotp(_) | Command::ChangeDirectory(_) | Command::ChangeLogins(_) => Speaker::Owner,
+        Command::SetOvercommit(_)
+        | Command::CreateJoinToken(_)
+        | Command::RevokeJoinToken(_)
+        | Command::ApproveJoin(_)
+        | Command::AllowDatabaseExtension(_)
+        | Command::SetJoinApproval(_)
+        | Command::ChangeEgress(_)
+        | Command::RecordVmSnapshot(_)
+        | Command::RevertVm(_)
+        | Command::AcceptReplica(_)
+        | Command::MarkNodeDown(_)
+        | Command::MarkNodeUp(_)
+        | Command::CreateDepartment(_)
+        | Command::DeleteDepartment(_)
+        | Command::CreateProject(_)
+        | Command::SetQuota(_)
+        | Command::DeleteProject(_)
+        | Command::CreateUser(_)
+        | Command::UpdateUser(_)
+        | Command::DeleteUser(_)
+        | Command::CreateKeypair(_)
+        | Command::DeleteKeypair(_)
+        | Command::CreateFlavor(_)
+        | Command::DeleteFlavor(_)
+        | Command::AssignImage(_)
+        | Command::DeleteImage(_)
+        | Command::CreateVm(_)
+        | Command::BindVm(_)
+        | Command::EvacuateVm(_)
+        | Command::SetVmPower(_)
+        | Command::RebootVm(_)
+        | Command::DeleteVm(_)
+        | Command::MoveToTrash(_)
+        | Command::RestoreFromTrash(_)
+        | Command::PurgeFromTrash(_)
+        | Command::SetTrashRetention(_)
+        | Command::SetProtection(_)
+        | Command::SetDormant(_)
+        | Command::DeleteArchive(_)
+        | Command::StepApp(_)
+        | Command::RunTask(_)
+        | Command::CancelTask(_)
+        | Command::ServeShare(_)
+        | Command::MoveRouterAddress(_)
+        | Command::CreateResource(_)
+        | Command::ChangeResource(_)
+        | Command::DeleteResource(_)
+        | Command::SetResourceQuota(_)
+        | Command::AssignReplica(_)
+        | Command::AssignMember(_)
+        | Command::ReplacePrimary(_)
+        | Command::CorrectTime(_)
+        | Command::SetDataRules(_)
+        | Command::SetDataClass(_)
+        | Command::SetLegalBasis(_)
+        | Command::RecordAccess(_)
+        | Command::AddDisk(_)
+        | Command::RemoveDisk(_)
+        | Command::ChangeVm(_)
+        | Command::CreateApiToken(_)
+        | Command::RevokeApiToken(_)
+        | Command::ResumeApiToken(_)
+        | Command::RecordApiTokenUse(_)
+        | Command::EndSession(_)
+        | Command::ControlVm(_)
+        | Command::SetTotp(_)
+        | Command::ChangeDirectory(_)
+        | Command::ChangeLogins(_) => Speaker::Owner,
     }
 }

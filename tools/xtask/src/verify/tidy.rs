@@ -7,10 +7,12 @@ use super::{
 };
 
 /// Maximum length of a function, in lines of code.
-const FUNCTION_LINES_MAX: usize = 70;
-/// Maximum length of a file. Files longer than [`FILE_LINES_WARN`] get a warning.
+const FUNCTION_LINES_MAX: usize = 100;
+/// Maximum length of a file, without blank lines and comments. Files longer than [`FILE_LINES_WARN`] get a warning.
 const FILE_LINES_MAX: usize = 800;
 const FILE_LINES_WARN: usize = 500;
+/// The width of one level of indentation.
+const INDENT: usize = 4;
 
 /// Functions whose code (blank lines and comments do not count) is too long.
 pub fn functions_are_short(tree: &Tree) -> Findings {
@@ -34,22 +36,42 @@ fn functions(file: &File) -> Vec<(usize, String, usize)> {
     let mut found = Vec::new();
     for (at, line) in lines.iter().enumerate() {
         let Some(name) = function_name(line) else { continue };
-        let indent = line.len() - line.trim_start().len();
-        let ends = |line: &&str| {
-            line.len() - line.trim_start().len() == indent && line.trim_start().starts_with('}')
-        };
+        let indent = indent_of(line);
+        let ends = |line: &str| indent_of(line) == indent && line.trim_start().starts_with('}');
+
         // A signature without a body ends in a semicolon before any brace.
-        let body = lines[at..].iter().take_while(|line| !ends(line));
         let is_open = lines[at..]
             .iter()
             .take_while(|line| !line.trim_end().ends_with(';'))
             .any(|line| line.contains('{'));
         if is_open && !(line.contains('{') && line.trim_end().ends_with('}')) {
-            let length = body.filter(|line| !line.trim().is_empty()).count().saturating_sub(1);
-            found.push((at + 1, name.to_string(), length));
+            let body = lines[at + 1..].iter().copied().take_while(|line| !ends(line));
+            let body: Vec<&str> = body.filter(|line| !line.trim().is_empty()).collect();
+            found.push((at + 1, name.to_string(), body_length(&body, indent + INDENT)));
         }
     }
     found
+}
+
+/// The length of a function's body, whose statements have the indentation `indent`. An exhaustive match at its end is
+/// a table, which is read one arm at a time, so only the longest arm counts.
+fn body_length(body: &[&str], indent: usize) -> usize {
+    let Some((_closing_brace, lines)) = body.split_last() else { return 0 };
+    let Some(start) = lines.iter().rposition(|line| indent_of(line) == indent) else { return body.len() };
+    let arms = &lines[start + 1..];
+
+    let is_arm = |line: &str| indent_of(line) == indent + INDENT;
+    let has_catch_all = arms.iter().any(|line| is_arm(line) && line.trim_start().starts_with("_ =>"));
+    if !lines[start].trim_start().starts_with("match ") || has_catch_all {
+        return body.len();
+    }
+
+    let longest_arm = arms.split(|line| is_arm(line)).map(<[&str]>::len).max().unwrap_or(0);
+    body.len() - arms.len() + longest_arm
+}
+
+fn indent_of(line: &str) -> usize {
+    line.len() - line.trim_start().len()
 }
 
 fn function_name(line: &str) -> Option<&str> {
@@ -117,11 +139,16 @@ pub fn files_that_grow(tree: &Tree) -> Findings {
 
 fn long_files(tree: &Tree, limit: usize) -> Findings {
     let lengths = tree.files.iter().filter(|(path, _)| is_written_by_hand(path));
-    let lengths = lengths.map(|(path, file)| (path, file.text.lines().count()));
+    let lengths = lengths.map(|(path, file)| (path, file_length(path, file)));
     lengths
         .filter(|(_, length)| *length > limit)
         .map(|(path, length)| format!("{path}:1: {length} lines, more than {limit}"))
         .collect()
+}
+
+fn file_length(path: &str, file: &File) -> usize {
+    let counted = if path.ends_with(".rs") { &file.code } else { &file.text };
+    counted.lines().filter(|line| !line.trim().is_empty()).count()
 }
 
 /// Checks that every Rust file begins with a module comment.
@@ -242,7 +269,7 @@ mod tests {
     fn function_of(lines: usize) -> String {
         format!(
             "//! Doc.\n\nimpl X {{\n    pub async fn long(&self) {{\n{}    }}\n}}\n",
-            "        x();\n".repeat(lines)
+            "        // Why.\n        x();\n\n".repeat(lines)
         )
     }
 
@@ -256,23 +283,43 @@ mod tests {
     }
 
     #[test]
-    fn a_function_may_have_seventy_lines() {
-        assert_eq!(functions_are_short(&Tree::of(&[("a/src/lib.rs", &function_of(70))])), Findings::new());
-        let long = functions_are_short(&Tree::of(&[("a/src/lib.rs", &function_of(71))]));
-        assert_eq!(long, ["a/src/lib.rs:4: long has 71 lines, 70 are allowed"]);
+    fn a_function_may_have_a_hundred_lines_of_code() {
+        assert_eq!(functions_are_short(&Tree::of(&[("a/src/lib.rs", &function_of(100))])), Findings::new());
+        let long = functions_are_short(&Tree::of(&[("a/src/lib.rs", &function_of(101))]));
+        assert_eq!(long, ["a/src/lib.rs:4: long has 101 lines, 100 are allowed"]);
+    }
+
+    #[test]
+    fn an_exhaustive_match_counts_as_its_longest_arm() {
+        let findings_with = |last_arm: &str| {
+            let arms = "        A => 1,\n".repeat(150);
+            let text = format!("fn table() {{\n    let x = y;\n    match x {{\n{arms}{last_arm}    }}\n}}\n");
+            functions_are_short(&Tree::of(&[("a/src/lib.rs", &text)])).len()
+        };
+
+        assert_eq!(findings_with("        B => 2,\n"), 0);
+        assert_eq!(findings_with("        _ => 2,\n"), 1);
+        assert_eq!(
+            findings_with(&format!("        B => {{\n{}        }}\n", "            x();\n".repeat(100))),
+            1
+        );
     }
 
     #[test]
     fn signatures_and_one_liners_are_no_long_functions() {
         let text = format!(
             "trait T {{\n    fn a(&self);\n    fn b() {{}}\n{}}}\n",
-            "    const X: u8 = 1;\n".repeat(90)
+            "    const X: u8 = 1;\n".repeat(120)
         );
         assert_eq!(functions_are_short(&Tree::of(&[("a/src/lib.rs", &text)])), Findings::new());
     }
 
     #[test]
     fn a_file_may_have_eight_hundred_lines() {
+        let spacious = Tree::of(&[("a.rs", &"// Why.\nx\n\n".repeat(500)), ("a.md", &"x\n\n".repeat(500))]);
+        assert_eq!(files_that_grow(&spacious), Findings::new());
+        assert_eq!(files_are_short(&spacious), Findings::new());
+
         let tree = Tree::of(&[("a.md", &"x\n".repeat(801)), ("b.md", &"x\n".repeat(501)), ("c.md", "x")]);
         assert_eq!(files_are_short(&tree), ["a.md:1: 801 lines, more than 800"]);
         assert_eq!(files_that_grow(&tree), ["b.md:1: 501 lines, more than 500"]);

@@ -1,4 +1,4 @@
-//! A node's whole API: the server of `/v1` with OpenStack's API on the same listener, and the binary API.
+//! A node's whole API: the server of `/v1` with OpenStack's API on the same listener.
 //!
 //! ```text
 //! scp-api ─▶ scp-openstack ─▶ scp-server ─▶ scp-cluster ─▶ scp-client
@@ -9,4 +9,3 @@ pub mod server;
 
 pub use scp_client::{client, health, input, local, signed, v1};
 pub use scp_cluster::{self as cluster, audit, full_disks, history, probe, requests, server_health, vault};
-pub use scp_server::native;

@@ -12,7 +12,6 @@ use tokio::time::timeout;
 
 use crate::{
     certificate,
-    client::{ConnectError, check_city},
     mesh::{Mesh, Shared, peer_chain},
     peer::CloseCode,
     serve, tls,
@@ -22,6 +21,26 @@ use crate::{
 /// Connect timeout. Another country is some 100 ms away; a node that does not respond within this time is
 /// unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Why there is no connection.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    #[error("{address} cannot be reached: {why}")]
+    Unreachable { address: SocketAddr, why: String },
+    #[error("what answers at {address} is not a node of this city: {why}")]
+    ForeignCity { address: SocketAddr, why: String },
+}
+
+/// Checks that the chain starts with a node certificate that is valid now, and was issued by this CA or a
+/// successor of it.
+fn check_city(chain: &[CertificateDer<'static>], authority: &[u8], now: Timestamp) -> Result<NodeId, String> {
+    chain.first().ok_or("it showed no certificate")?;
+    let facts = certificate::chained_to(chain, authority).map_err(|error| error.to_string())?;
+    if !facts.is_valid_at(now) {
+        return Err("its certificate is out of its time".into());
+    }
+    Ok(facts.node())
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Vouching {

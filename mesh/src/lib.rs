@@ -8,7 +8,6 @@
 //!     lanes: raft · forward · bulk · renew   request and response, or a duplex byte stream
 //!            gossip · probe                  one-way messages, best effort
 //!            join                            the only lane for unauthenticated peers
-//!     client: one stream of an API client, which authenticates inside it
 //!     city: streams of a node of another city, under a treaty
 //!        │
 //!        ├── gossip   chitchat in cells of at most 200: facts and a slow view of liveness
@@ -18,7 +17,7 @@
 //! # Guarantees
 //! - A peer *is* its ed25519 key: [`NodeId`](scp_model::NodeId) is derived from it and checked in every
 //!   handshake. Names and addresses prove nothing.
-//! - An unauthenticated peer reaches only the join lane, or one stream that requires authentication. Another city's node
+//! - An unauthenticated peer reaches only the join lane. Another city's node
 //!   reaches the streams of its link once a treaty with its city is found. A removed node reaches nothing. A member with an
 //!   expired certificate reaches only the renew lane, where the certificate is renewed.
 //! - Every queue, frame and number of requests in progress is bounded by a constant that documents its reason.
@@ -34,7 +33,6 @@ mod bad_frames;
 mod call;
 pub mod certificate;
 pub mod city;
-pub mod client;
 pub mod clock;
 #[doc(hidden)]
 pub mod fuzz;

@@ -16,7 +16,7 @@ use crate::{
     lane::Lane,
     mesh::Shared,
     peer::{CloseCode, Link, Peer, retire},
-    tls::{ALPN_CITY, ALPN_CLIENT, ALPN_JOIN, Standing},
+    tls::{ALPN_CITY, ALPN_JOIN, Standing},
     transport::{Duplex, Refusal, RefusalKind},
     wire::{self, Hello, Kind, PREAMBLE_BYTES, Preamble, WireError},
 };
@@ -28,11 +28,8 @@ const HANDSHAKES_MAX: usize = 256;
 /// Retry.
 const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const CLOSING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent unauthenticated peers: a rack of servers joining together.
 const STRANGERS_MAX: usize = 64;
-/// Maximum concurrent connections of API clients. Each costs a task and its flow control buffers.
-const CLIENTS_MAX: usize = 1024;
 /// Maximum links with nodes of other cities: a few from each node of each partner.
 const CITIES_MAX: usize = 512;
 /// Grace period beyond the caller's deadline, so that the caller's own timer fires first and it reports a
@@ -44,11 +41,8 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept(shared: Arc<Shared>) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    let guests = Arc::new(Guests {
-        strangers: Semaphore::new(STRANGERS_MAX),
-        clients: Semaphore::new(CLIENTS_MAX),
-        cities: Semaphore::new(CITIES_MAX),
-    });
+    let guests =
+        Arc::new(Guests { strangers: Semaphore::new(STRANGERS_MAX), cities: Semaphore::new(CITIES_MAX) });
     while let Some(incoming) = shared.endpoint.accept().await {
         let free = handshakes.available_permits();
         if HANDSHAKES_MAX - free >= HANDSHAKES_UNPROVEN_MAX && !incoming.remote_address_validated() {
@@ -68,7 +62,6 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
 /// Limits on connections of peers that are not members.
 struct Guests {
     strangers: Semaphore,
-    clients: Semaphore,
     cities: Semaphore,
 }
 
@@ -86,25 +79,12 @@ async fn greet(
             Ok(_permit) => server::serve(&shared, &connection).await,
             Err(_) => connection.close(CloseCode::Busy.number().into(), b"too many servers join at once"),
         },
-        Some(ALPN_CLIENT) => match guests.clients.try_acquire() {
-            Ok(_permit) => client(&shared, &connection).await,
-            Err(_) => connection.close(CloseCode::Busy.number().into(), b"too many clients are connected"),
-        },
         Some(ALPN_CITY) => match guests.cities.try_acquire() {
             Ok(_permit) => city::serve(&shared, connection).await,
             Err(_) => connection.close(CloseCode::Busy.number().into(), b"too many cities are connected"),
         },
         Some(_) | None => member(&shared, connection).await,
     }
-}
-
-/// Serves one stream per client, shared by the requests and responses of many callers.
-async fn client(shared: &Arc<Shared>, connection: &quinn::Connection) {
-    let Ok(Ok(streams)) = timeout(OPENING_TIMEOUT, connection.accept_bi()).await else { return };
-    shared.ports.service.client(duplex(streams, Arc::new(()))).await;
-    // Closing discards unsent data, such as the reason for a refusal, so the client gets time to close first.
-    let _ = timeout(CLOSING_TIMEOUT, connection.closed()).await;
-    connection.close(CloseCode::Goodbye.number().into(), b"the session is over");
 }
 
 async fn member(shared: &Arc<Shared>, connection: quinn::Connection) {

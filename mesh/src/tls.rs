@@ -30,8 +30,6 @@ use crate::{
 
 /// The protocol between members.
 pub(crate) const ALPN_MESH: &[u8] = b"scp-mesh/1";
-/// The protocol with API clients, which authenticate inside it.
-pub(crate) const ALPN_CLIENT: &[u8] = b"scp-client/1";
 /// The protocol with nodes of other cities.
 pub(crate) const ALPN_CITY: &[u8] = b"scp-city/1";
 /// The protocol with unauthenticated peers.
@@ -213,7 +211,7 @@ pub(crate) fn server(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<QuicServerConfig, Error> {
-    let config = acceptor(chain, key, &[ALPN_MESH, ALPN_JOIN, ALPN_CLIENT, ALPN_CITY])?;
+    let config = acceptor(chain, key, &[ALPN_MESH, ALPN_JOIN, ALPN_CITY])?;
     QuicServerConfig::try_from(config).map_err(|error| Error::General(error.to_string()))
 }
 

@@ -73,12 +73,6 @@ pub trait Service: Send + Sync + 'static {
     /// Handles a byte stream that a member opens: rejects it, or returns its handler.
     async fn stream(&self, from: NodeId, opening: Bytes) -> Result<StreamHandler, Refusal>;
 
-    /// Handles an API client's connection. TLS has not authenticated the client: its first message carries
-    /// its credentials, which the handler checks. The connection ends when this returns.
-    async fn client(&self, duplex: Duplex) {
-        drop(duplex);
-    }
-
     /// Handles a connection from a node that claims to be of another city. It must be checked against the
     /// treaties before anything is read. The link ends when this returns.
     async fn city(&self, link: CityLink) {

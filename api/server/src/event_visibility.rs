@@ -1,15 +1,14 @@
-//! Access control for events, shared by lists, the HTTP watch and the binary API's watch.
+//! Access control for events, shared by lists and watches.
 
 use scp_model::{Event, Kind, ResourceKey, Subject};
 use scp_state::State;
-use serde::{Deserialize, Serialize};
 
 use super::authorize::{Action, Identity, Scope, authorize};
 
 macro_rules! subject_kinds {
     ($($kind:ident = $word:literal, $subject:pat,)*) => {
         /// The kind of object that an event is about.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum SubjectKind { $($kind,)* }
 
         impl SubjectKind {

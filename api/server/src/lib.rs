@@ -47,7 +47,6 @@ pub mod listen;
 mod look;
 mod meter;
 mod naming;
-pub mod native;
 mod openapi;
 pub mod operations;
 mod page;
@@ -84,6 +83,7 @@ use axum::{
 use scp_client::{health, input, problem, signed, v1};
 pub use scp_cluster::countersign::exchange_audit_hashes;
 
+use self::shared::{Door, Shared};
 pub use self::{
     assets::Bundle,
     authorize::{Action, Denial, Identity, Scope, WithToken, authorize},
@@ -96,12 +96,6 @@ pub use self::{
     shared::{Options, Server},
     token::{Claims, TOKEN_CHARACTERS},
     translation::Translation,
-};
-use self::{
-    call::forbidden,
-    naming::Asked,
-    shared::{Door, Shared},
-    signature_cache::SignatureCache,
 };
 
 /// A response from JSON text that is already serialised.

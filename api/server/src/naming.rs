@@ -16,10 +16,6 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    pub(crate) fn keypair(project: ProjectId, name: &Name) -> Self {
-        Self { scope: NameScope::Keypairs(project), name: name.clone(), kind: "keypair", of: None }
-    }
-
     /// Extracts the requested name from a command that names an object.
     pub(crate) fn of(state: &State, command: &Command) -> Option<Self> {
         if let Command::ChangeVm(change) = command {

@@ -26,7 +26,7 @@ use crate::{Code, v1::Problem};
 
 /// Interval between permission checks. Connections must end within five seconds, and a follower applies a
 /// revocation slightly after the leader.
-pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a node without a quorum trusts its own copy of the permissions. It outlasts an election on slow disks.
 const UNCONFIRMED_MS_MAX: u64 = 30_000;
 

@@ -27,8 +27,6 @@ mod guide;
 mod history;
 mod idempotency;
 mod labels;
-mod native;
-mod native_watch;
 mod openapi;
 mod openstack;
 mod openstack_compute;

@@ -1,13 +1,12 @@
 //! Long-lived connections end within five seconds of a revocation, and not before.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
     http::Method,
 };
 use futures::{FutureExt, StreamExt, future::join_all, stream};
-use scp_api::native::{Filter, Native, NativeClient, WatchClient};
 use scp_model::{Actor, Command, Report, database::Engine, fact::ReportBatch};
 use serde_json::json;
 use tokio::{
@@ -16,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    city::{DEFAULT, FakeCity, Fault},
+    city::{FakeCity, Fault},
     wire::Served,
 };
 
@@ -45,9 +44,8 @@ impl Revocation {
     /// The kinds of connection that must survive this revocation, because the user is still allowed to open them.
     fn spares(self) -> &'static [&'static str] {
         match self {
-            Self::Token | Self::User => &[],
-            Self::Role => &["native"],
-            Self::Demotion => &["watch", "native", "native watch"],
+            Self::Token | Self::User | Self::Role => &[],
+            Self::Demotion => &["watch"],
         }
     }
 }
@@ -109,24 +107,6 @@ async fn streams(city: &FakeCity, token: &str) -> Open {
     open
 }
 
-async fn native(city: &FakeCity, token: &str) -> Open {
-    let serve = || {
-        let (ours, theirs) = tokio::io::duplex(64 << 10);
-        let native = Arc::new(Native::new(city.cluster.clone()));
-        (ours, tokio::spawn(async move { native.serve(theirs).await }))
-    };
-    let (stream, serving) = serve();
-    let idle = NativeClient::open(stream, token).await.expect("the token is good");
-    let watcher = WatchClient::open(serve().0, token).await.expect("the token is good");
-    let filter = Filter { project: Some(DEFAULT), ..Filter::default() };
-    let mut subscription = watcher.subscribe(filter, None).await.expect("a member may");
-    let watching = async move {
-        while let Some(Ok(_)) = subscription.next().await {}
-        drop(watcher);
-    };
-    vec![("native", tokio::spawn(serving.map(move |_| drop(idle)))), ("native watch", tokio::spawn(watching))]
-}
-
 fn still_open(open: &Open) -> Vec<&'static str> {
     open.iter().filter(|(_, task)| !task.is_finished()).map(|(name, _)| *name).collect()
 }
@@ -138,9 +118,8 @@ async fn ends_its_connections(revocation: Revocation) {
     let token = made["token"].as_str().expect("a token");
     let mut open = tunnels(&served, token).await;
     open.extend(streams(city, token).await);
-    open.extend(native(city, token).await);
     sleep(Duration::from_millis(1500)).await;
-    assert_eq!(still_open(&open).len(), 9, "{:?}", still_open(&open));
+    assert_eq!(still_open(&open).len(), 7, "{:?}", still_open(&open));
 
     revocation.execute(city).await;
     let ending = open.iter_mut().filter(|(name, _)| !revocation.spares().contains(name));

@@ -210,13 +210,7 @@ fn append_value<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecE
 
 /// Encodes a value as one frame.
 pub fn encode<T: Serialize>(version: u16, value: &T) -> Result<Vec<u8>, CodecError> {
-    encode_within(version, value, ROOM_BYTES)
-}
-
-/// Encodes a value as one frame. `room` is the caller's estimate of the size in bytes; exceeding it only
-/// costs extra copies.
-pub fn encode_within<T: Serialize>(version: u16, value: &T, room: usize) -> Result<Vec<u8>, CodecError> {
-    let mut out = Vec::with_capacity(HEADER_BYTES + room);
+    let mut out = Vec::with_capacity(HEADER_BYTES + ROOM_BYTES);
     out.resize(HEADER_BYTES, 0);
     append_payload(&mut out, value)?;
     close_frame(version, &mut out)?;

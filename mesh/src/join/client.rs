@@ -79,7 +79,7 @@ fn client_endpoint(address: SocketAddr) -> Result<quinn::Endpoint, JoinError> {
 }
 
 /// The credentials of a node that is not a member yet: its own key, self-signed.
-pub(crate) fn stranger_config(
+pub(super) fn stranger_config(
     key: &NodeKey,
     now: Timestamp,
     alpn: &[u8],

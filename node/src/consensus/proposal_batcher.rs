@@ -16,7 +16,7 @@ use crate::proposer::{Try, attempt_many};
 
 /// Maximum number of batches in progress: one being replicated while another is in transit.
 const BATCHES_MAX: usize = 2;
-/// Maximum number of proposals in a batch, equal to the limit of one request of the binary API.
+/// Maximum number of proposals in a batch, equal to the limit of one request to `/v1/batch`.
 const BATCH_MAX: usize = 512;
 /// Approximate size limit of a batch. Even with one more entry of the largest size, the batch fits the
 /// channel that forwards it to the leader.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_api::native::Native;
 use scp_cluster::{
     VmStats,
     audit::AuditCheck,
@@ -73,7 +72,6 @@ pub struct Parts {
 #[derive(Default)]
 pub struct NodeService {
     parts: ArcSwapOption<Parts>,
-    clients: ArcSwapOption<Native>,
     cities: ArcSwapOption<Cities>,
     files: ArcSwapOption<FileReader>,
 }
@@ -92,11 +90,6 @@ impl NodeService {
     /// The project keys that this node has.
     pub fn keyring(&self) -> scp_host::keys::Keyring {
         self.parts.load().as_ref().map(|parts| parts.keyring()).unwrap_or_default()
-    }
-
-    /// Starts serving clients of the binary API.
-    pub fn open_to_clients(&self, native: Native) {
-        self.clients.store(Some(Arc::new(native)));
     }
 
     /// Starts serving requests for files from backups.
@@ -136,7 +129,6 @@ impl NodeService {
 
     /// Drops all components.
     pub fn close(&self) {
-        self.clients.store(None);
         self.files.store(None);
         if let Some(cities) = self.cities.swap(None) {
             cities.close();
@@ -210,12 +202,6 @@ impl Service for NodeService {
             Opening::Connection { vm, port } => {
                 parts.engines.connections.open(vm, port).await.map(relay).map_err(not_found)
             }
-        }
-    }
-
-    async fn client(&self, duplex: Duplex) {
-        if let Some(native) = self.clients.load_full() {
-            native.serve(duplex).await;
         }
     }
 

@@ -12,7 +12,6 @@ use std::{future::Future, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, t
 
 use anyhow::{Context, Result};
 use futures::FutureExt;
-use scp_api::native::Native;
 use scp_mesh::{Members, Observer, Transport, gossip::cell::Roster, observe::Watchlist};
 use scp_model::op::Failing;
 use scp_raft::{Disk, Raft, Role, StartError};
@@ -223,11 +222,6 @@ impl Core {
     /// Runs a service of this node until the node goes down.
     pub fn start_service(&self, service: impl Service) {
         self.spawn(self.contacts.services.clone().run(service, self.stopping()));
-    }
-
-    /// Starts serving clients of the binary API over the mesh.
-    pub fn open_to_clients(&self, native: Native) {
-        self.service.open_to_clients(native);
     }
 
     /// Serves other cities from now on.

@@ -13,10 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use axum::Router;
-use scp_api::{
-    native::Native,
-    server::{Api, Options, seen_here},
-};
+use scp_api::server::{Api, Options, seen_here};
 use scp_cluster::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
@@ -145,7 +142,6 @@ impl Member {
             ..directories(&start)
         };
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
-        core.open_to_clients(Native::new(cluster.clone()));
         let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
         core.open_to_cities(cities.clone());

@@ -22,7 +22,6 @@ mod setup;
 mod signed;
 mod stored;
 mod upgrade;
-mod watch;
 
 #[path = "../../../drivers/vm/tests/daemons/mod.rs"]
 #[allow(dead_code, reason = "the tests of the drivers use the rest")]

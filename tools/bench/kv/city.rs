@@ -1,16 +1,15 @@
-//! A city of three nodes on loopback, with both APIs: the binary API (native lane) and HTTPS.
+//! A city of three nodes on loopback, with clients of its HTTPS API.
 
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail};
-use scp_api::{
+use scp_bench::process::{cpu_time, free_ports, start_node};
+use scp_client::{
     client::Client,
     local::{LocalInit, LocalJoin},
-    native::{NativeCity, NewKeypair, WatchClient},
-    v1::{self, Consistency, JoinTokenCreate, ProjectCreate, QuotaSet, TokenRequest},
+    v1::{self, Consistency, JoinTokenCreate, KeypairCreate, ProjectCreate, QuotaSet, TokenRequest},
 };
-use scp_bench::process::{cpu_time, free_ports, start_node};
-use scp_model::{KeypairId, Name, NodeId, ProjectId};
+use scp_model::ProjectId;
 use scp_servers::LoopbackNode;
 use uuid::Uuid;
 
@@ -26,13 +25,10 @@ struct Node {
 
 pub struct LoopbackCity {
     nodes: Vec<Node>,
-    mesh_addresses: Vec<std::net::SocketAddr>,
     api_ports: Vec<u16>,
     authority: String,
     token: String,
-    pub project: ProjectId,
-    /// One connection to each node.
-    pub native: NativeCity,
+    project: ProjectId,
     /// An HTTPS client for all nodes, like that of `scpctl`.
     pub https: Client,
 }
@@ -55,32 +51,22 @@ impl LoopbackCity {
         let login = TokenRequest { user, password, lifetime_s: None };
         let token = https.login(&login).await.context("cannot log in")?.token;
         let https = https.with_token(&token);
-        let mesh_addresses = ports[..NODES].iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
-        let mut city = Self {
+        let city = Self {
             nodes,
-            mesh_addresses,
             api_ports: ports[NODES..].to_vec(),
             authority,
             token,
             project: project(&https).await?,
-            native: NativeCity::default(),
             https,
         };
         city.wait_for_voters().await?;
-        for at in 0..NODES {
-            city.connect(at).await?;
-        }
         Ok(city)
     }
 
-    async fn connect(&mut self, at: usize) -> Result<()> {
-        let stream = scp_mesh::client::connect(self.mesh_addresses[at], &self.authority).await?;
-        Ok(self.native.add(stream.node, stream, &self.token).await?)
-    }
-
-    /// The node's id.
-    pub fn id(&self, at: usize) -> Result<NodeId> {
-        self.nodes[at].id.parse().context("a node's id is a number")
+    /// Returns a client that asks only one node.
+    pub fn client_of(&self, at: usize) -> Result<Client> {
+        let address = format!("127.0.0.1:{}", self.api_ports[at]);
+        Ok(Client::https([address], &self.authority)?.with_token(&self.token))
     }
 
     async fn wait_for_voters(&self) -> Result<()> {
@@ -104,13 +90,6 @@ impl LoopbackCity {
         let client = reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls).build()?;
         let port = self.api_ports[number % NODES];
         Ok((client, format!("https://127.0.0.1:{port}/v1/events/watch?subject_kind=keypair")))
-    }
-
-    /// Opens a separate watch connection to one of the nodes.
-    pub async fn watch(&self, number: usize) -> Result<WatchClient> {
-        let address = self.mesh_addresses[number % NODES];
-        let stream = scp_mesh::client::connect(address, &self.authority).await?;
-        Ok(WatchClient::open(stream, &self.token).await?)
     }
 
     pub fn pids(&self) -> Vec<u32> {
@@ -141,8 +120,10 @@ impl LoopbackCity {
     pub async fn restart(&mut self, at: usize) -> Result<()> {
         self.nodes[at].scpd.restart()?;
         self.nodes[at].wait().await?;
+
+        let client = self.client_of(at)?;
         for _ in 0..TRIES {
-            if self.connect(at).await.is_ok() {
+            if client.get_project(&self.project.to_string()).await.is_ok() {
                 return Ok(());
             }
             tokio::time::sleep(PAUSE).await;
@@ -151,10 +132,9 @@ impl LoopbackCity {
     }
 
     /// Builds a keypair whose public key has 256 bytes.
-    pub fn keypair(&self, name: String) -> Result<NewKeypair> {
-        let name: Name = name.parse().context("a name of letters and digits")?;
-        let id = KeypairId(Uuid::now_v7());
-        Ok(NewKeypair { id, project: self.project, name, public_key: value(id.0) })
+    pub fn keypair(&self, name: String) -> KeypairCreate {
+        let project = Some(self.project.to_string());
+        KeypairCreate { id: None, name, project, public_key: value(Uuid::now_v7()) }
     }
 }
 

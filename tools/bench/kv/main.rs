@@ -3,15 +3,15 @@
 //! # What is measured
 //! Three etcd members with client and peer TLS, and three nodes of a city, run on loopback on one machine. Clients are tasks of
 //! this process with one request in flight each, over one connection per member on either side. etcd's requests are spread over
-//! its members, as its client does; ours go where our client library sends them, writes to the leader. The sides alternate (A B
+//! its members, as its client does; ours go where our client library sends them. The sides alternate (A B
 //! A B): a ratio is the median of the pairs' ratios, and its interval is their minimum and maximum.
 //! - **A write** is, for etcd, a put of 256 bytes under a unique key. For the city it creates a keypair with a public key of
 //!   256 bytes, including the permission, name, quota, audit chain and event, since every real write includes them.
 //! - **A read** is a linearizable read of one such value by its key, at any member.
-//! - `writes_N`, `reads_N`: over the binary API (native lane); `http_writes_N`: over HTTPS and JSON, against etcd's gRPC. Our
+//! - `writes_N`, `reads_N`: over HTTPS and JSON, against etcd's gRPC. Our
 //!   client library batches many changes into one request; a client that does not batch gets less throughput.
 //! - Keys are version 7 UUIDs on both sides: ordered by time, as our clients generate them.
-//! - **Watch fan-out** (`watch_5000` over the native lane, `watch_http_5000`): see [`watch`].
+//! - **Watch fan-out** (`watch_5000`): see [`watch`].
 //! - **Failover**: from killing the leader until a survivor acknowledges a write; tried every 10 ms.
 //! - **Syncs**: counted by strace on both sides under load: an acknowledged write is on at least two disks.
 //!
@@ -40,12 +40,10 @@ use city::LoopbackCity;
 use etcd::Etcd;
 use load::{Run, median, report, run};
 use mimalloc::MiMalloc;
-use scp_api::{native::Asking, v1::KeypairCreate};
 use scp_bench::process::{Syncs, cpu_time, spinner};
 use serde_json::json;
 use tokio::time::Instant;
 use uuid::Uuid;
-use watch::Way;
 
 /// The memory allocator of this process, which runs the clients of both etcd and the city.
 #[global_allocator]
@@ -56,14 +54,15 @@ const WINDOW: Duration = Duration::from_millis(1_000);
 /// Pause between two runs, so that one side's remaining work is not charged to the other.
 const SETTLE: Duration = Duration::from_millis(200);
 const CLIENTS: [usize; 5] = [1, 16, 64, 256, 1_000];
-const OTHERS: [&str; 6] =
-    ["reads_1000", "http_writes_1000", "watch_5000", "watch_http_5000", "syncs", "failover"];
+const OTHERS: [&str; 4] = ["reads_1000", "watch_5000", "syncs", "failover"];
 /// With at most this many clients, a processor may go to sleep between two requests.
 const SLEEPY_CLIENTS_MAX: usize = 64;
 /// Number of clients while syncs are counted.
 const SYNCED_CLIENTS: usize = 64;
 /// Number of keys that reads choose from.
 const READ_KEYS: usize = 1_000;
+/// The goal for the writes of 1,000 clients, as a multiple of etcd's.
+const WRITES_RATIO: f64 = 3.0;
 const READS_PER_SECOND: f64 = 150_000.0;
 const FAILOVER_MS: f64 = 500.0;
 /// Timeout for a failover. It is not a performance goal.
@@ -134,13 +133,12 @@ async fn regime_of(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
         for _ in 0..plan.pairs {
             pairs.push((both.etcd_writes(clients).await?, both.writes(clients).await?));
         }
-        let goal = [(64, 5.0), (1_000, 10.0)].into_iter().find(|(at, _)| *at == clients);
-        report(&name, regime, &pairs, goal.map(|(_, goal)| goal));
+        report(&name, regime, &pairs, (clients == 1_000).then_some(WRITES_RATIO));
     }
     others(plan, regime, dir).await
 }
 
-/// Runs all measurements other than writes over the binary API.
+/// Runs all measurements other than writes.
 async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     if !OTHERS.iter().any(|name| plan.wants(name)) {
         return Ok(());
@@ -149,13 +147,8 @@ async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     if plan.wants("reads_1000") {
         reads(plan, regime, &both).await?;
     }
-    if plan.wants("http_writes_1000") {
-        http(plan, regime, &both).await?;
-    }
-    for (name, way) in [("watch_5000", Way::Native), ("watch_http_5000", Way::Http)] {
-        if plan.wants(name) {
-            watched(name, way, plan, regime, &both).await?;
-        }
+    if plan.wants("watch_5000") {
+        watched(plan, regime, &both).await?;
     }
     if plan.wants("syncs") {
         count_syncs(regime, &both, dir).await?;
@@ -207,31 +200,7 @@ impl Both {
                 let keypair = city.keypair(format!("k{}", next.fetch_add(1, Ordering::Relaxed)));
                 let city = city.clone();
                 async move {
-                    city.native.create_keypair(keypair?).await?;
-                    Ok(())
-                }
-            },
-        )
-        .await
-    }
-
-    async fn http_writes(&self, clients: usize) -> Result<Run> {
-        tokio::time::sleep(SETTLE).await;
-        let (city, next) = (self.city.clone(), self.next.clone());
-        run(
-            clients,
-            WINDOW,
-            || self.city.cpu(),
-            move |_| {
-                let connection = city.https.clone();
-                let order = KeypairCreate {
-                    id: None,
-                    name: format!("k{}", next.fetch_add(1, Ordering::Relaxed)),
-                    project: Some(city.project.to_string()),
-                    public_key: city::value(Uuid::now_v7()),
-                };
-                async move {
-                    connection.create_keypair(&order).await?;
+                    city.https.create_keypair(&keypair).await?;
                     Ok(())
                 }
             },
@@ -245,11 +214,11 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     for at in 0..READ_KEYS {
-        let keypair = both.city.keypair(format!("r{at}"))?;
-        theirs.push((keypair.id.0.as_bytes().to_vec(), keypair.public_key.clone()));
-        ours.push((keypair.id, keypair.public_key.clone()));
-        both.etcd.clients[0].put(keypair.id.0.as_bytes().to_vec(), keypair.public_key.clone().into()).await?;
-        both.city.native.create_keypair(keypair).await?;
+        let keypair = both.city.https.create_keypair(&both.city.keypair(format!("r{at}"))).await?;
+        let key = keypair.id.parse::<Uuid>()?.as_bytes().to_vec();
+        both.etcd.clients[0].put(key.clone(), keypair.public_key.clone().into()).await?;
+        theirs.push((key, keypair.public_key.clone()));
+        ours.push((keypair.id, keypair.public_key));
     }
     let (ours, theirs) = (Arc::new(ours), Arc::new(theirs));
     let mut pairs = Vec::new();
@@ -279,7 +248,7 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
                 let (city, keys) = (city.clone(), keys.clone());
                 async move {
                     let (key, value) = &keys[client % keys.len()];
-                    ensure!(city.native.keypair(*key).await?.public_key == *value, "another value");
+                    ensure!(city.https.get_keypair(key, None).await?.public_key == *value, "another value");
                     Ok(())
                 }
             },
@@ -294,28 +263,17 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     Ok(())
 }
 
-async fn http(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
-    let mut pairs = Vec::new();
-    for _ in 0..plan.pairs {
-        pairs.push((both.etcd_writes(1_000).await?, both.http_writes(1_000).await?));
-    }
-    report("http_writes_1000", regime, &pairs, Some(3.0));
-    Ok(())
-}
-
-async fn watched(name: &str, way: Way, plan: &Plan, regime: &str, both: &Both) -> Result<()> {
+async fn watched(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..plan.pairs {
         tokio::time::sleep(SETTLE).await;
         let theirs = both.etcd_measure_watches().await?;
         tokio::time::sleep(SETTLE).await;
-        pairs.push((theirs, both.measure_watches(way).await?));
+        pairs.push((theirs, both.measure_watches().await?));
     }
-    report(name, regime, &pairs, None);
-    if way == Way::Native {
-        let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
-        print_goal("watch_events_per_second", regime, per_second, ">=", watch::PER_SECOND, "events/s");
-    }
+    report("watch_5000", regime, &pairs, None);
+    let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
+    print_goal("watch_events_per_second", regime, per_second, ">=", watch::PER_SECOND, "events/s");
     Ok(())
 }
 
@@ -371,29 +329,16 @@ async fn failovers(count: usize, both: &mut Both) -> Result<()> {
 
         let city = Arc::get_mut(&mut both.city).context("nobody else holds the city now")?;
         let killed = city.kill_leader().await?;
-        let survivor = city.id((killed + 1) % city::NODES)?;
-        let connection = city.native.of(survivor).context("each node has a connection")?.clone();
-        let project = city.project;
-        let next = both.next.clone();
-        ours.push(
-            until_written(move || {
-                let connection = connection.clone();
-                let id = Uuid::now_v7();
-                let name = format!("f{}", next.fetch_add(1, Ordering::Relaxed));
-                async move {
-                    let name = name.parse()?;
-                    let keypair = scp_api::native::NewKeypair {
-                        id: scp_model::KeypairId(id),
-                        project,
-                        name,
-                        public_key: city::value(id),
-                    };
-                    connection.create_keypair(keypair).await?;
-                    Ok(())
-                }
-            })
-            .await?,
-        );
+        let survivor = city.client_of((killed + 1) % city::NODES)?;
+        let write = || {
+            let survivor = survivor.clone();
+            let keypair = city.keypair(format!("f{}", both.next.fetch_add(1, Ordering::Relaxed)));
+            async move {
+                survivor.create_keypair(&keypair).await?;
+                Ok(())
+            }
+        };
+        ours.push(until_written(write).await?);
         city.restart(killed).await?;
         // Let the cluster recover fully before the next kill.
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,9 +1,7 @@
 //! Watch fan-out: one change, delivered to thousands of watchers.
 //!
-//! Our watchers are subscriptions on streams of the binary API (native lane), through the client library; etcd's are watches on
-//! gRPC streams. Both sides have a hundred per stream. A second variant of ours uses HTTP server-sent events, a hundred
-//! responses per connection. Each of our subscriptions is a task that consumes its events one by one; for etcd and HTTP, the
-//! received data is only counted, not decoded.
+//! Our watchers are streams of server-sent events, a hundred per connection. etcd's are watches, a hundred per gRPC stream.
+//! On both sides the received data is only counted, not decoded.
 
 use std::{
     sync::{
@@ -14,10 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_api::{
-    native::{Asking, Filter, SubjectKind, Subscription},
-    v1::SSE_EVENT,
-};
+use scp_client::v1::SSE_EVENT;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
@@ -52,27 +47,17 @@ struct Watchers {
     tasks: JoinSet<Result<()>>,
 }
 
-/// The API over which our watchers receive events.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
-    Native,
-    Http,
-}
-
 impl Both {
     /// Measures our side's deliveries per second.
-    pub async fn measure_watches(&self, way: Way) -> Result<Run> {
-        let watchers = match way {
-            Way::Native => Watchers::native(&self.city).await?,
-            Way::Http => Watchers::http(&self.city).await?,
-        };
+    pub async fn measure_watches(&self) -> Result<Run> {
+        let watchers = Watchers::http(&self.city).await?;
         let next = self.next.clone();
         let city = self.city.clone();
         let write = move || {
             let keypair = city.keypair(format!("k{}", next.fetch_add(1, Ordering::Relaxed)));
             let city = city.clone();
             async move {
-                city.native.create_keypair(keypair?).await?;
+                city.https.create_keypair(&keypair).await?;
                 Ok(())
             }
         };
@@ -137,28 +122,6 @@ where
 }
 
 impl Watchers {
-    async fn native(city: &Arc<LoopbackCity>) -> Result<Self> {
-        let (mut tasks, (opened, ready)) = (JoinSet::new(), mpsc::channel(WATCHERS));
-        let filter = Filter { kind: Some(SubjectKind::Keypair), ..Filter::default() };
-        for (connection, count) in shares() {
-            let (city, opened) = (city.clone(), opened.clone());
-            tasks.spawn(async move {
-                let client = city.watch(connection).await?;
-                let all = (0..count).map(|_| client.subscribe(filter, None));
-                let mut watchers = JoinSet::new();
-                for subscription in futures::future::try_join_all(all).await? {
-                    opened.send(()).await?;
-                    watchers.spawn(count_events(subscription));
-                }
-                drop(opened);
-                all_done(watchers).await
-            });
-        }
-        drop(opened);
-        all_ready(ready).await?;
-        Ok(Self { tasks })
-    }
-
     async fn http(city: &Arc<LoopbackCity>) -> Result<Self> {
         let (mut tasks, (opened, ready)) = (JoinSet::new(), mpsc::channel(WATCHERS));
         for (connection, count) in shares() {
@@ -229,17 +192,6 @@ async fn all_ready(mut ready: mpsc::Receiver<()>) -> Result<()> {
 }
 
 /// Runs one watcher until it has received every change.
-async fn count_events(mut subscription: Subscription) -> Result<()> {
-    let mut sequence = subscription.position();
-    for _ in 0..CHANGES {
-        let event = subscription.next().await.context("a watch ended without a word")??;
-        ensure!(event.sequence > sequence, "events out of order");
-        sequence = event.sequence;
-    }
-    Ok(())
-}
-
-/// Runs one HTTP watcher until it has received every change.
 async fn count_frames(mut response: reqwest::Response, opened: mpsc::Sender<()>) -> Result<()> {
     let event = format!("event: {SSE_EVENT}\n");
     let (mut rest, mut events, mut is_ready) = (Vec::new(), 0, false);

@@ -1,16 +1,11 @@
-//! What a tenant, or somebody without a login, sends to `/v1`, the binary API and OpenStack's API.
+//! What a tenant, or somebody without a login, sends to `/v1` and OpenStack's API.
 //!
 //! The requests go through the whole server and into `apply`, in the city of the API's tests. An input is a line
 //! `METHOD TARGET`, a line for each header, an empty line and the body. `$NAME` stands for an id or a token.
 //!
 //! No request is an administrator's, who could make the server connect to a directory.
 
-use std::{
-    collections::BTreeMap,
-    io::Cursor,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::LazyLock, time::Duration};
 
 use axum::{
     body::{Body, to_bytes},
@@ -18,21 +13,18 @@ use axum::{
     http::{Request, StatusCode, header},
     response::Response,
 };
-use scp_api::{local, native, v1};
-use scp_model::{
-    Actor, Command, FlavorId, KeypairId, Report, RequestId, Timestamp, UserId, database::Engine,
-    fact::ReportBatch,
-};
+use scp_api::{local, v1};
+use scp_model::{Actor, Command, FlavorId, Report, Timestamp, UserId, database::Engine, fact::ReportBatch};
 use scp_state::State;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tower::ServiceExt;
 
-use super::{as_text, block_on, payload};
+use super::{as_text, block_on};
 use crate::{
     Parser, Seeds, Target,
-    city::{DEFAULT, FakeCity, PASSWORD, name},
+    city::{DEFAULT, FakeCity, PASSWORD},
     openstack::hex,
     seeds,
 };
@@ -57,8 +49,6 @@ pub const V1: Target = Target {
             |bytes| as_text(bytes, scp_server::fuzz::sentence),
             || seeds::literals("api/server/src/coded/mod.rs"),
         ),
-        Parser::new("binary request", binary_request, binary_seeds).accepting(3),
-        Parser::new("watch frame", native::fuzz::watch_frame, watch_seeds).accepting(2),
     ],
 };
 
@@ -280,40 +270,4 @@ fn bodies(bytes: &[u8]) -> bool {
 fn body_seeds() -> Seeds {
     let tests = ["api/tests/api/bad_input.rs", "api/tests/api/batch.rs", "api/tests/api/tenancy.rs"];
     tests.into_iter().flat_map(seeds::json_objects).map(|body| body.to_string().into_bytes()).collect()
-}
-
-/// Sends the bytes as a batch of requests, and as the orders of a watch. Returns whether they are a batch.
-fn binary_request(bytes: &[u8]) -> bool {
-    let tenant = &*V1_TENANT;
-    tenant.city.cluster.reset(tenant.state.clone());
-    let server = native::Native::new(Arc::clone(&tenant.city.cluster) as _);
-    block_on(async {
-        for stream in native::fuzz::streams(&tenant.values["$TOKEN"], bytes) {
-            let stream = tokio::io::join(Cursor::new(stream), tokio::io::sink());
-            let _ = timeout(WAIT_MAX, server.serve(stream)).await;
-        }
-    });
-    scp_codec::from_payload::<(u64, Vec<native::Ask>)>(bytes).is_ok()
-}
-
-fn binary_seeds() -> Seeds {
-    let request = RequestId::from_u128(1);
-    let id = KeypairId::from_u128(2);
-    let public_key = seeds::text("cli/tests/inputs/files/keys/good.pub").trim().to_owned();
-    let keypair = native::NewKeypair { id, project: DEFAULT, name: name("rui"), public_key };
-    let asks = [
-        native::Ask::CreateKeypair { request, keypair },
-        native::Ask::DeleteKeypair { request, id },
-        native::Ask::ShowKeypair { id },
-    ];
-    asks.into_iter().map(|ask| payload(&(1_u64, vec![ask]))).chain(watch_seeds()).collect()
-}
-
-/// A client's subscription, and a node's message with the city's last event. The leading zeros select the variants.
-fn watch_seeds() -> Seeds {
-    let subscribe = (0_u32, 1_u32, native::Filter::default(), Some(0_u64));
-    let ready = (0_u32, 2_u32, 0_u64);
-    let events: Vec<_> =
-        V1_TENANT.state.events.iter().last().map(|event| (0_u32, event)).into_iter().collect();
-    vec![payload(&vec![subscribe]), payload(&(0_u32, vec![ready], vec![vec![1_u32]], events, 1000_u64))]
 }

@@ -138,10 +138,6 @@ impl Translation for OpenStack {
         response
     }
 
-    fn executes(&self, kind: &str) -> bool {
-        [operation::SERVERS, operation::COPY].contains(&kind)
-    }
-
     async fn execute(&self, run: &Run, work: &Workflow, v1: Router) -> Result<(), Problem> {
         let steps: Steps = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
         Ok(steps.execute(run, v1, work.project.unwrap_or_default()).await?)

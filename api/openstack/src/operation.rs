@@ -11,7 +11,7 @@ use std::pin::pin;
 use axum::Router;
 use scp_model::{
     ImageId, Level, OperationId, ProjectId, Subject,
-    operation::{Work, Workflow},
+    operation::{OperationKind, Work, Workflow},
 };
 use scp_server::{
     Action, Scope,
@@ -29,9 +29,6 @@ use crate::{
     request::POLL_INTERVAL,
     volume,
 };
-
-pub(crate) const SERVERS: &str = "openstack_servers";
-pub(crate) const COPY: &str = "openstack_copy";
 
 /// The parameters of an operation. A server of the next release may have to read them.
 #[derive(Serialize, Deserialize)]
@@ -64,7 +61,10 @@ impl Steps {
     /// Starts the operation, and returns its [id](Self::id) once the request can be answered. `subject` is
     /// the object that the operation reads, or else the project.
     pub(crate) async fn start(self, os: &mut Os, subject: Subject, display_name: &str) -> Result<Uuid> {
-        let kind = if matches!(self, Self::Servers(_)) { SERVERS } else { COPY };
+        let kind = match self {
+            Self::Servers(_) => OperationKind::OpenStackServers,
+            Self::Images(_) | Self::Backup(..) | Self::Clone(_) => OperationKind::OpenStackCopy,
+        };
         let (id, work) = (self.id(), workflow::new(os, kind, subject, names::of_operation(display_name)));
         // Check the token's scope here, because the operation's runner acts with all of the user's roles.
         os.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;

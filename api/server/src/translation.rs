@@ -21,8 +21,6 @@ pub trait Translation: Send + Sync + 'static {
     fn error_message<'a>(&self, response: &'a Response) -> Option<&'a str>;
     /// Adds this API's error body and headers to the response for a path that it [serves](Self::serves).
     async fn finish(&self, path: &str, response: Response, request_id: &str) -> Response;
-    /// Whether this API implements operations of the given kind.
-    fn executes(&self, kind: &str) -> bool;
     /// Runs one attempt of an operation that this API implements.
     async fn execute(&self, run: &Run, work: &Workflow, v1: Router) -> Result<(), Problem>;
 }

@@ -187,9 +187,6 @@ pub struct CityLineage {
     pub is_rehearsal: bool,
 }
 
-/// The kind of the operation that restores all lost objects.
-pub const RECOVERY_KIND: &str = "city_recovery";
-
 /// The parameters of the recovery operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryChoice {

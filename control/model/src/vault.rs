@@ -116,9 +116,6 @@ pub enum VaultChange {
     },
 }
 
-/// The operation kind that restores a lost volume from a vault backup in the format of release 0.3 (a *generation*).
-pub const VAULT_RESTORE_KIND: &str = "vault_restore";
-
 /// Parameters of the operation that restores a volume from a vault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultVolume {

@@ -27,6 +27,7 @@ use scp_model::{
     },
     image::Visibility,
     message::{self, Message},
+    operation::OperationKind,
     residency::{Clause, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
     tenancy::ProjectRole,
@@ -118,7 +119,8 @@ impl State {
         let Command::Amend(amend) = command else { return false };
         let operation = amend.fence.and_then(|it| self.operations.running.get(&it.operation));
         operation.zip(self.project_of_command(unamended(command))).is_some_and(|(it, project)| {
-            it.work.is_proof() || it.work.recreates() && it.created.contains(&Subject::Project(project))
+            it.work.is(OperationKind::BackupProof)
+                || it.work.recreates() && it.created.contains(&Subject::Project(project))
         })
     }
 

@@ -21,7 +21,7 @@ use scp_model::{
     Actor, Command, Level, NodeId, PROTOCOL_DISTANCE_MAX, Timestamp,
     command::UpdateNode,
     node::{Liveness, Node},
-    operation::OperationPhase,
+    operation::{OperationKind, OperationPhase},
 };
 
 use crate::State;
@@ -58,7 +58,7 @@ impl State {
 
     /// Whether the latest upgrade operation may still return a server to its previous release.
     fn may_roll_back(&self, now: Timestamp) -> bool {
-        let upgrades = self.operations.all().filter(|it| it.work.is_city_upgrade());
+        let upgrades = self.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
         // Ignore an upgrade that ended before it installed packages, because it would hide an earlier upgrade
         // that may still roll back.
         let relevant = upgrades.filter(|it| {

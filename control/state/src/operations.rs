@@ -7,7 +7,7 @@ use scp_model::{
     NodeId, OperationId, ProjectId, ResourceId,
     image::Visibility,
     node::Node,
-    operation::{Operation, OperationPhase, Work, Workflow},
+    operation::{Operation, OperationKind, OperationPhase, Work, Workflow},
 };
 
 use crate::{State, feasibility};
@@ -40,7 +40,7 @@ impl OperationTables {
 
     /// The running operation that creates this database from the backups of another one.
     pub fn database_restore(&self, database: ResourceId) -> Option<&Arc<Operation>> {
-        self.running.get(&OperationId(database.0)).filter(|it| it.work.is_database_restore())
+        self.running.get(&OperationId(database.0)).filter(|it| it.work.is(OperationKind::DatabaseRestore))
     }
 
     /// Makes a database's restore irreversible, because the database now admits clients.

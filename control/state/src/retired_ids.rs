@@ -2,8 +2,10 @@
 //! an id would inherit them.
 
 use scp_model::{
-    Command, Event, Kind, Level, Rejection, ResourceKey, Subject, command::CreateProject,
-    operation::OperationFence, secret::CITY_KEY,
+    Command, Event, Kind, Level, Rejection, ResourceKey, Subject,
+    command::CreateProject,
+    operation::{OperationFence, Undo},
+    secret::CITY_KEY,
 };
 
 use crate::{
@@ -66,7 +68,9 @@ impl State {
     /// Whether a project import is recreating an object that was deleted when an earlier import into that project
     /// failed, and whose data no server still has. The id must be reused, because a guest finds its disks by their ids.
     fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
-        let Some(own) = self.operations.get(fence.operation).filter(|it| it.work.is_project_import()) else {
+        let Some(own) =
+            self.operations.get(fence.operation).filter(|it| it.work.undo() == Undo::AllAndFreeIds)
+        else {
             return false;
         };
         self.operations

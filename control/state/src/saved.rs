@@ -4,7 +4,7 @@ use scp_model::{
     Digest, Kind, ProjectId, Subject, Timestamp,
     database::Encryption,
     image::{Firmware, Image},
-    operation::Operation,
+    operation::{Operation, OperationKind},
     resource::{Resource, ResourceKey, Spec},
     saved::{
         SETTINGS_VERSION, SavedImage, SavedProject, SavedRecord, SavedSettings, SavedSpec, SavedVmControl,
@@ -23,7 +23,7 @@ impl State {
 
     /// The test restore that created this temporary object, if any.
     pub fn proof_of(&self, subject: Subject) -> Option<&Operation> {
-        self.restorer_of(subject).filter(|it| it.work.is_proof())
+        self.restorer_of(subject).filter(|it| it.work.is(OperationKind::BackupProof))
     }
 
     /// Whether a service must not start or admit clients yet, because its restore or import is still running
@@ -38,8 +38,8 @@ impl State {
         let is_workload = matches!(subject, Subject::Vm(_))
             || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
         self.operations.running.values().map(|it| &**it).find(|it| {
-            let holds =
-                it.work.recreates() && !it.work.is_proof() || it.work.is_project_import() && is_workload;
+            let holds = it.work.recreates() && !it.work.is(OperationKind::BackupProof)
+                || it.work.is(OperationKind::ProjectImport) && is_workload;
             holds && !it.is_published && it.created.contains(&subject)
         })
     }
@@ -47,7 +47,8 @@ impl State {
     /// The temporary objects of a project's test restores. They do not count against its quota.
     pub(crate) fn proof_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
         let running = self.operations.running.values();
-        let proofs = running.filter(move |it| it.work.is_proof() && it.work.project() == Some(project));
+        let proofs = running
+            .filter(move |it| it.work.is(OperationKind::BackupProof) && it.work.project() == Some(project));
         proofs.flat_map(|it| it.created.iter().copied()).filter(move |it| self.name_of(*it).is_some())
     }
 

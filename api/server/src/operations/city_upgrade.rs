@@ -21,7 +21,7 @@ use scp_cluster::{
 };
 use scp_model::{
     Name, NodeId, Subject,
-    operation::{OperationUpdate, STAGE, UPGRADE_KIND, Workflow},
+    operation::{OperationKind, OperationUpdate, STAGE, Workflow},
 };
 use scp_workflow::{
     Error, Exit, Host, Result,
@@ -47,7 +47,7 @@ pub(crate) fn admit(call: &Call) -> Result<Workflow> {
     let name = Name::new("servers").expect("it is a valid name");
     Ok(Workflow {
         lock: Some(super::restart::LOCK.into()),
-        ..workflow::new(call, UPGRADE_KIND, Subject::City, name)
+        ..workflow::new(call, OperationKind::CityUpgrade, Subject::City, name)
     })
 }
 
@@ -172,7 +172,7 @@ struct Baseline {
 /// server is empty during its own check, so its faults can first appear during the next server's drain. A successful upgrade
 /// yields `None`, because it keeps no checkpoints.
 fn baseline_of_failure(call: &Call, node: NodeId) -> Option<Baseline> {
-    let upgrades = call.state.operations.all().filter(|it| it.work.is_city_upgrade());
+    let upgrades = call.state.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
     let started = upgrades.filter(|it| it.is_published || it.checkpoints.contains_key("faults"));
     let saved = &started.max_by_key(|it| it.epoch)?.checkpoints;
     let server: NodeId = saved.get(STAGE)?.split(' ').next()?.parse().ok()?;

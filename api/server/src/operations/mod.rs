@@ -117,6 +117,9 @@ pub async fn perform(
     {
         return join(call, id, prefer).await;
     }
+    if let Some(kind) = work.kind() {
+        call.needs_level(kind.rules().since)?;
+    }
     has_no_rival(call, id, &work)?;
     let (subject, runner) = (work.subject(), first_runner(call, &work));
     let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };

@@ -10,7 +10,7 @@ use scp_model::{
     command::CreateResource,
     database::Database,
     label::LabelChanges,
-    operation::{DATABASE_RESTORE_KIND, Work, Workflow},
+    operation::{OperationKind, Work, Workflow},
     resource::Spec,
 };
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,10 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
     let database = Subject::Resource(ResourceKey { kind: Kind::Database, id: create.id });
     let (id, subject) = (OperationId(create.id.0), Subject::Project(call.made(create.project)?));
     if let Some(known) = call.state.operations.get(id).map(|it| &it.work) {
-        if !known.is_database_restore() || known.subject() != subject || *known.name() != create.name {
+        if !known.is(OperationKind::DatabaseRestore)
+            || known.subject() != subject
+            || *known.name() != create.name
+        {
             return Err(Rejection::IdTaken { subject: database }.into());
         }
     } else {
@@ -52,7 +55,7 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
         // which opens the approval request.
         let refusal = call.try_out(Command::CreateResource(Box::new(create.clone()))).err();
         refusal.filter(|it| it.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
-        let mut work = workflow::new(call, DATABASE_RESTORE_KIND, subject, create.name.clone());
+        let mut work = workflow::new(call, OperationKind::DatabaseRestore, subject, create.name.clone());
         let parameters =
             Parameters { create, labels: take(&mut call.labels), protects: take(&mut call.protects) };
         work.parameters = workflow::seal(call.cluster(), work.project, &parameters).await?;

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Name, Subject,
-    operation::{EXPORT_DUMP_KIND, IMPORT_KIND, Workflow},
+    operation::{OperationKind, Workflow},
 };
 use scp_workflow::{
     dump::DatabaseLogin,
@@ -19,7 +19,7 @@ use crate::{
 pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitted, Problem> {
     let (name, database) = (dump.name.clone(), Some(dump.database.clone()));
     let mut login = DatabaseLogin { name, database, ..Default::default() };
-    let (work, size_mib) = on_database(call, EXPORT_DUMP_KIND, &mut login)?;
+    let (work, size_mib) = on_database(call, OperationKind::ProjectExport, &mut login)?;
     dump.name = login.name;
     Ok(Admitted { work, output_bytes: size_mib.saturating_mul(1 << 20) })
 }
@@ -31,6 +31,6 @@ pub(super) fn admit_import(call: &Call, import: &mut ProjectImport) -> Result<Wo
     import.description.check_names()?;
     Name::new(&import.mark).map_err(|error| Problem::invalid_field("mark", error.to_string()))?;
     import.project = project.id.to_string();
-    let work = new(call, IMPORT_KIND, Subject::Project(project.id), project.name.clone());
+    let work = new(call, OperationKind::ProjectImport, Subject::Project(project.id), project.name.clone());
     Ok(Workflow { lock: Some(format!("import {}", project.id)), ..work })
 }

@@ -12,7 +12,7 @@ use scp_cluster::{
 use scp_model::{
     NodeId, Subject,
     node::Node,
-    operation::{OperationUpdate, Workflow},
+    operation::{OperationKind, OperationUpdate, Workflow},
 };
 use scp_workflow::{
     Error, Host,
@@ -35,7 +35,8 @@ pub(super) const LOCK: &str = "node restart";
 pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
     let node = find(call, &restart.node)?;
     restart.node = node.id.to_string();
-    let work = workflow::new(call, "node_restart", Subject::Node(node.id), node.profile.name.clone());
+    let work =
+        workflow::new(call, OperationKind::NodeRestart, Subject::Node(node.id), node.profile.name.clone());
     Ok(Workflow { lock: Some(LOCK.into()), ..work })
 }
 

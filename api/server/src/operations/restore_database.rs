@@ -14,7 +14,7 @@ use scp_model::{
         Database, MemberPhase,
         fetched::{DatabaseDescription, FetchedFiles, RESTORE_AWAITS_LOG, RESTORE_REFUSED, RESTORE_REMEDY},
     },
-    operation::OperationUpdate,
+    operation::{OperationKind, OperationUpdate},
     resource::Resource,
 };
 use tokio::time::{Instant, sleep};
@@ -128,7 +128,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
 fn not_started(run: &Run, database: &Resource, why: &str) -> Problem {
     let (why, remedy) =
         why.split_once(RESTORE_REMEDY).unwrap_or((why, "Remove the cause, and repeat the restore."));
-    if run.record().is_some_and(|it| it.work.is_database_restore()) {
+    if run.record().is_some_and(|it| it.work.is(OperationKind::DatabaseRestore)) {
         return Problem::new(Code::Failed, format!("database {} was not restored", database.name))
             .reason(why)
             .remedy(remedy);

@@ -3,7 +3,7 @@
 //! The runner's node reports the replica as it does any other. The report needs no fence, because the state has the file's digest.
 
 use scp_cluster::{ByteStream, Consistency};
-use scp_model::{Command, ImageId, Report, fact::ReportBatch, holding::Holding};
+use scp_model::{Command, ImageId, Report, fact::ReportBatch, holding::Holding, operation::OperationKind};
 use scp_state::feasibility;
 
 use super::{Run, run::propose};
@@ -25,7 +25,8 @@ impl Run {
         }
         // A rebuilt city gets back all that it had. A project's own restore is limited to its share of the disk.
         let disk = &self.call.server.shared.options.system_disk;
-        let is_recovery = self.record().is_some_and(|operation| operation.work.is_recovery());
+        let is_recovery =
+            self.record().is_some_and(|operation| operation.work.is(OperationKind::CityRecovery));
         let _arrival = (!is_recovery).then(|| disk.charge(id, image.project));
         // Store the bytes as they are: the file was examined when it was uploaded, and must not be converted
         // again.

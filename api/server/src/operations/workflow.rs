@@ -7,7 +7,7 @@ use futures::{FutureExt, future::BoxFuture};
 use scp_cluster::Cluster;
 use scp_model::{
     ImageId, Kind, Name, OperationId, ProjectId, Subject,
-    operation::{OperationUpdate, PROOF_KIND, RESTORE_KIND, Work, Workflow},
+    operation::{OperationKind, OperationUpdate, Work, Workflow},
     secret::key_of,
 };
 use scp_workflow::{Request, dump::DatabaseLogin};
@@ -65,10 +65,10 @@ pub fn open<T: DeserializeOwned>(
 }
 
 /// Creates an operation's record without parameters, files or lock. The caller has checked the permission.
-pub fn new(call: &Call, kind: &str, subject: Subject, name: Name) -> Workflow {
+pub fn new(call: &Call, kind: OperationKind, subject: Subject, name: Name) -> Workflow {
     let project = call.state.project_of(subject);
     Workflow {
-        kind: kind.into(),
+        kind,
         project,
         subject,
         name,
@@ -109,13 +109,13 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
 }
 
 async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    if [RESTORE_KIND, PROOF_KIND].contains(&work.kind.as_str()) {
+    if matches!(work.kind, OperationKind::BackupRestore | OperationKind::BackupProof) {
         return super::restore::execute(run, work).boxed().await;
     }
-    if work.kind == super::restore::volume::SCHEDULE_RESTORE_KIND {
+    if work.kind == OperationKind::VolumeRestore {
         return super::restore::volume::from_schedule(run, work).boxed().await;
     }
-    if work.kind == scp_model::vault::VAULT_RESTORE_KIND {
+    if work.kind == OperationKind::VaultRestore {
         return super::restore::volume::from_vault(run, work).boxed().await;
     }
     let steps_of = run.call.server.shared.handlers.steps;
@@ -123,23 +123,23 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         return steps.await;
     }
     let server = &run.call.server;
-    if server.shared.translation.executes(&work.kind) {
+    if matches!(work.kind, OperationKind::OpenStackServers | OperationKind::OpenStackCopy) {
         let v1 = (server.shared.handlers.v1)(server);
         return server.shared.translation.execute(run, work, v1).await.map(|()| Value::Null);
     }
-    if work.kind == scp_model::backup_target::RECOVERY_KIND {
+    if work.kind == OperationKind::CityRecovery {
         return Box::pin(super::restore::city::steps(run, work)).await;
     }
-    if work.kind == scp_model::operation::DOWNLOAD_KIND {
+    if work.kind == OperationKind::ExportDownload {
         return super::download::steps(run, work).boxed().await;
     }
-    if work.kind == scp_model::operation::UPGRADE_KIND {
+    if work.kind == OperationKind::CityUpgrade {
         return Ok(super::city_upgrade::steps(run, work).boxed().await?);
     }
-    if work.kind == scp_model::operation::DATABASE_RESTORE_KIND {
+    if work.kind == OperationKind::DatabaseRestore {
         return super::point_in_time::steps(run, work).boxed().await;
     }
-    if work.kind == "db_upgrade" {
+    if work.kind == OperationKind::DatabaseUpgrade {
         return super::upgrade::steps(run, work).await;
     }
     let request: Request = open(run.call.cluster(), work.project, &work.parameters)?;
@@ -170,18 +170,18 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
             Workflow {
                 lock: Some(format!("push {project} {name}")),
                 files,
-                ..new(call, "push", Subject::Project(project), name)
+                ..new(call, OperationKind::Push, Subject::Project(project), name)
             }
         }
         Request::ProjectImport(it) => super::project::admit_import(call, it)?,
         Request::ProjectExport(it) => return super::project::admit_export(call, it),
         Request::DumpImport(it) => {
-            let (work, _) = on_database(call, "dump_import", &mut it.into)?;
+            let (work, _) = on_database(call, OperationKind::DumpImport, &mut it.into)?;
             let inner = it.into.database.as_deref().unwrap_or(work.name.as_str());
             Workflow { lock: Some(format!("import {} {inner:.64}", it.into.name)), ..work }
         }
         Request::DumpExport(it) => {
-            let (work, size_mib) = on_database(call, "dump_export", &mut it.from)?;
+            let (work, size_mib) = on_database(call, OperationKind::DumpExport, &mut it.from)?;
             output_bytes = size_mib.saturating_mul(1 << 20);
             work
         }
@@ -193,7 +193,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
 /// backups, as an estimate of its dump's size.
 pub(super) fn on_database(
     call: &Call,
-    kind: &str,
+    kind: OperationKind,
     login: &mut DatabaseLogin,
 ) -> Result<(Workflow, u64), Problem> {
     let found = call.find_resource(Kind::Database, &login.name, login.project.take().as_deref())?;

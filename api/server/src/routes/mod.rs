@@ -53,7 +53,7 @@ pub mod vm_control;
 mod vm_import;
 mod vm_snapshot;
 
-use scp_model::operation::Workflow;
+use scp_model::operation::{OperationKind, Workflow};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::batch::Many;
@@ -76,9 +76,9 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
 
 /// The steps of the operations that are defined beside their routes.
 pub(crate) fn steps<'a>(run: &'a mut Run, work: &'a Workflow) -> Option<Steps<'a>> {
-    match work.kind.as_str() {
-        vm_import::KIND => Some(Box::pin(vm_import::execute(run, work))),
-        resource::app::revert::KIND => Some(Box::pin(resource::app::revert::steps(run, work))),
+    match work.kind {
+        OperationKind::VmImport => Some(Box::pin(vm_import::execute(run, work))),
+        OperationKind::AppRollback => Some(Box::pin(resource::app::revert::steps(run, work))),
         _ => None,
     }
 }

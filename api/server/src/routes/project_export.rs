@@ -14,7 +14,7 @@ use scp_model::{
     RequestId, ResourceId, Subject,
     command::Access,
     fact::ReportBatch,
-    operation::{DOWNLOAD_KIND, OperationChange},
+    operation::{OperationChange, OperationKind},
     tenancy::City,
     volume::Contents,
     volume_snapshot::SnapshotReport,
@@ -150,7 +150,12 @@ pub(crate) async fn start_export_download(
                 plan.volumes.push(volume.id);
             }
         }
-        let work = workflow::new(&call, DOWNLOAD_KIND, subject, call.find_project(&project)?.name.clone());
+        let work = workflow::new(
+            &call,
+            OperationKind::ExportDownload,
+            subject,
+            call.find_project(&project)?.name.clone(),
+        );
         workflow::perform(&mut call, work, &plan, Prefer::RespondAsync).await?;
     }
     call.answer(
@@ -171,7 +176,7 @@ async fn change_download(
         .state
         .operations
         .get(id)
-        .filter(|it| it.work.is_download() && it.work.project() == Some(project));
+        .filter(|it| it.work.is(OperationKind::ExportDownload) && it.work.project() == Some(project));
     let command = found.ok_or_else(|| Problem::not_found("operation", text))?.command(change);
     call.commit(command).await.map(|()| id)
 }

@@ -17,7 +17,7 @@ use scp_model::{
     command::DeleteImage,
     image::Image,
     network::spec::{Port, SecurityGroup},
-    operation::{SnapshotVm, Work, Workflow},
+    operation::{OperationKind, SnapshotVm, Work, Workflow},
     vm::Vm,
     vm_control::{OwnGroup, VmAction},
     volume::{Flattening, Volume},
@@ -42,8 +42,6 @@ use crate::{
     v1::{self, IMPORT_NAME_BYTES_MAX, Problem},
     view,
 };
-
-pub(crate) const KIND: &str = "vm_import";
 
 /// Read an OVF descriptor, and check it against its manifest. Nothing is created.
 #[utoipa::path(post, path = "/v1/vm-imports/descriptor", tag = "vms", request_body = v1::OvfRead,
@@ -127,8 +125,9 @@ async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Cal
         files::await_replica(&call, image).await;
     }
     let name = Name::new(&import.vm.name).expect("the plan has checked the name");
-    let lock = Some(format!("{KIND} {project} {name}"));
-    let work = Workflow { lock, ..workflow::new(&call, KIND, Subject::Project(project), name) };
+    let lock = Some(format!("{} {project} {name}", OperationKind::VmImport));
+    let work =
+        Workflow { lock, ..workflow::new(&call, OperationKind::VmImport, Subject::Project(project), name) };
     workflow::perform(&mut call, work, &import, Prefer::RespondAsync).await?;
     Ok(call)
 }

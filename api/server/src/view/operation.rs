@@ -3,7 +3,8 @@
 use scp_model::{
     Actor, Subject,
     operation::{
-        CopySource, Operation, OperationChange, OperationError, OperationPhase, OperationUpdate, Work,
+        CopySource, Operation, OperationChange, OperationError, OperationKind, OperationPhase,
+        OperationUpdate, Work,
     },
 };
 use scp_state::State;
@@ -25,7 +26,7 @@ pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
 /// Whether the caller may see an operation's messages that can quote database rows. A read-only API token may
 /// not, even if its user started the operation.
 fn sees_data(call: &Call, operation: &Operation) -> bool {
-    if operation.work.is_recovery() {
+    if operation.work.is(OperationKind::CityRecovery) {
         return call.allowed(Action::BackupManage, Scope::City);
     }
     let project = operation.work.project().filter(|_| matches!(operation.work, Work::Workflow(_)));
@@ -42,7 +43,7 @@ pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
     }
 }
 
-fn kind(work: &Work) -> &str {
+fn kind(work: &Work) -> &'static str {
     match work {
         Work::CopyImage(it) => match it.source {
             CopySource::Volume(_) => "volume_snapshot",
@@ -50,7 +51,7 @@ fn kind(work: &Work) -> &str {
             CopySource::City(_) => "image_pull",
         },
         Work::SnapshotVm(it) => it.backup.map_or("vm_snapshot", |_| "vm_restore"),
-        Work::Workflow(it) => &it.kind,
+        Work::Workflow(it) => it.kind.name(),
     }
 }
 
@@ -88,7 +89,7 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         .checkpoints
         .values()
         .next()
-        .filter(|_| kind(&operation.work) == "dump_import" && !is_explained)
+        .filter(|_| operation.work.is(OperationKind::DumpImport) && !is_explained)
     {
         let remains =
             what_remains(checkpoint, Attempt { operation: operation.id.0, number: operation.attempts });

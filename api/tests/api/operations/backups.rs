@@ -22,10 +22,10 @@ use scp_model::{
     hardware::{FirmwareStores, StoreContents},
     image::Firmware,
     keys::{KeyName, Wrapped, WrappedSecret},
-    operation::{ChangeOperation, OperationChange, Work, Workflow},
+    operation::{ChangeOperation, OperationChange, OperationKind, Work, Workflow},
     resource::Spec,
     saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
-    vault::{VAULT_RESTORE_KIND, VaultVolume, protocol::Record},
+    vault::{VaultVolume, protocol::Record},
     volume::Contents,
 };
 
@@ -110,7 +110,7 @@ pub fn start_vault_restore(cluster: &TestCluster, volume: &str) {
     let saved = VaultVolume { partner: name("braga"), record, size_bytes: 4, data_bytes: 4 };
     let (id, subject) = (OperationId(super::kinds::ID), Subject::Resource(key));
     let work = Work::Workflow(Workflow {
-        kind: VAULT_RESTORE_KIND.into(),
+        kind: OperationKind::VaultRestore,
         project: None,
         subject,
         name: name(volume),

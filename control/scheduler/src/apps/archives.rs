@@ -5,7 +5,7 @@ use scp_model::{
     app::cron::MINUTE_MS,
     command::{DeleteArchive, DeleteImage},
     image::{Image, UPLOAD_LABEL},
-    operation::Operation,
+    operation::{Operation, OperationKind},
 };
 
 use crate::Round;
@@ -27,7 +27,7 @@ pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
     };
     let uploads: Vec<&Image> = state.compute.images.values().filter(is_upload).collect();
     let is_importing = |project: ProjectId| {
-        let mut imports = state.operations.all().filter(|it| it.work.is_project_import());
+        let mut imports = state.operations.all().filter(|it| it.work.is(OperationKind::ProjectImport));
         uploads.iter().any(|it| it.project == project && is_recent(it.created_at))
             || imports.any(|it| it.work.project() == Some(project) && it.ended_at.is_none_or(is_recent))
     };
@@ -56,10 +56,11 @@ pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
 fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
     let Some(ended_at) = operation.ended_at else { return true };
     let (work, age_ms) = (&operation.work, round.view.now.since_ms(ended_at));
-    if !work.is_export_dump() {
+    if !work.is(OperationKind::ProjectExport) {
         return age_ms < EXPORT_KEPT_MS;
     }
-    let mut downloads = round.state.operations.running.values().filter(|it| it.work.is_download());
+    let mut downloads =
+        round.state.operations.running.values().filter(|it| it.work.is(OperationKind::ExportDownload));
     age_ms < ARCHIVE_UNUSED_MS
         || downloads.any(|it| it.work.project() == work.project() && it.started_at <= ended_at)
 }

@@ -18,7 +18,8 @@ use scp_model::{
     message,
     operation::{
         ATTEMPTS_MAX, CANCEL_REQUESTED, ChangeOperation, Operation, OperationChange, OperationError,
-        OperationFence, OperationPhase, OperationProgress, OperationUpdate, RELEASED, RENEWED, STAGE, Work,
+        OperationFence, OperationKind, OperationPhase, OperationProgress, OperationUpdate, RELEASED, RENEWED,
+        STAGE, Undo, Work,
     },
     resource::Spec,
     secret::plain_len,
@@ -190,7 +191,7 @@ impl Change<'_> {
         if running >= OPERATIONS_OF_PROJECT_MAX {
             return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
         }
-        if work.is_recovery() {
+        if work.is(OperationKind::CityRecovery) {
             self.state.retry_listings();
         }
         self.store_operation(Operation {
@@ -289,7 +290,7 @@ impl Change<'_> {
         operation.changed_at = self.now();
         if matches!(operation.phase, OperationPhase::Failed(_) | OperationPhase::Cancelled)
             && !operation.is_published
-            || operation.phase == OperationPhase::Succeeded && operation.work.is_proof()
+            || operation.phase == OperationPhase::Succeeded && operation.work.undo() == Undo::Always
         {
             self.undo(&mut operation);
         }
@@ -315,7 +316,7 @@ impl Change<'_> {
             }
         }
         let (id, ends_download) =
-            (operation.id, operation.work.is_download() && operation.ended_at.is_some());
+            (operation.id, operation.work.is(OperationKind::ExportDownload) && operation.ended_at.is_some());
         self.state.operations.store(operation);
         if ends_download {
             self.settle_download(id);
@@ -325,17 +326,22 @@ impl Change<'_> {
     /// Deletes the operation's objects, newest first. An object that is in use or protected stays in the
     /// operation's list.
     pub(super) fn undo(&mut self, operation: &mut Operation) {
-        let is_import = operation.work.is_project_import();
-        operation.undone.extend(operation.created.iter().filter(|_| is_import));
-        let is_restore = operation.work.recreates() || operation.work.is_database_restore();
-        for subject in operation.created.iter().filter(|_| is_import || is_restore) {
-            self.unprotect_restored(*subject);
+        let undo = operation.work.undo();
+        if undo == Undo::AllAndFreeIds {
+            operation.undone.extend(&operation.created);
+        }
+
+        for subject in &operation.created {
+            if undo != Undo::Unprotected {
+                self.unprotect_restored(*subject);
+            }
             if let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject
-                && operation.work.is_proof()
+                && undo == Undo::Always
             {
                 operation.fetched.push(*id);
             }
         }
+
         for subject in std::mem::take(&mut operation.created).into_iter().rev() {
             if !self.delete_created(subject) {
                 operation.created.insert(0, subject);

@@ -18,7 +18,7 @@ use scp_model::{
     hardware::{BootDevice, CdDrive, StoreKind},
     image::{Firmware, Image, ImageSettings},
     message,
-    operation::Operation,
+    operation::{Operation, OperationKind},
     resource::{Resource, Spec},
     saved::{Restoration, RestoredDetails, SavedProject, SavedVmControl},
     tenancy::Quota,
@@ -73,7 +73,7 @@ impl Change<'_> {
             return Err(Rejection::IdTaken { subject });
         }
         let create = |change: &mut Self| change.create_restored(command, &restoration.details);
-        match work.project().filter(|_| work.is_proof()) {
+        match work.project().filter(|_| work.is(OperationKind::BackupProof)) {
             Some(project) => self.without_quota(project, create)?,
             None => create(self)?,
         }

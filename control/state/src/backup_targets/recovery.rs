@@ -11,7 +11,7 @@ use scp_model::{
     Kind, ProjectId, ResourceKey, Subject, Timestamp,
     backup_target::{AttemptFailure, CatalogEntry, RecoveryChoice, RepositoryKey, RepositoryTask, SavedKind},
     database::Database,
-    operation::Operation,
+    operation::{Operation, OperationKind},
 };
 
 use super::{BackupHistory, RestorePoint};
@@ -186,7 +186,7 @@ impl<'a> Sources<'a> {
 
 impl State {
     pub fn running_recovery(&self) -> Option<&Arc<Operation>> {
-        self.operations.running.values().find(|it| it.work.is_recovery())
+        self.operations.running.values().find(|it| it.work.is(OperationKind::CityRecovery))
     }
 
     /// The number of servers that have to become ready before a pending recovery starts by itself.

@@ -18,12 +18,14 @@ use scp_cluster::{
 };
 use scp_model::{
     Actor, Command, EventKind, Kind, OperationId, ResourceId, ResourceKey, Subject, Timestamp,
-    backup_target::{RECOVERY_KIND, RecoveryChoice},
+    backup_target::RecoveryChoice,
     command::ChangeResource,
     database::Database,
-    operation::{ChangeOperation, OperationChange, OperationError, OperationPhase, Work, Workflow},
+    operation::{
+        ChangeOperation, OperationChange, OperationError, OperationKind, OperationPhase, Work, Workflow,
+    },
     resource::{Of, Resource, Spec},
-    vault::{VAULT_RESTORE_KIND, VaultReport, VaultVolume},
+    vault::{VaultReport, VaultVolume},
     volume::Volume,
 };
 use scp_state::{State, backup_targets::RecoverySource, vaults::fetched_id};
@@ -157,8 +159,13 @@ impl Run {
                 return None;
             }
             return Some(
-                self.operate(RECOVERY_KIND, Subject::City, RECOVERY_KIND.into(), json!(choice).to_string())
-                    .await,
+                self.operate(
+                    OperationKind::CityRecovery,
+                    Subject::City,
+                    OperationKind::CityRecovery.to_string(),
+                    json!(choice).to_string(),
+                )
+                .await,
             );
         };
         let Work::Workflow(work) = &running.work else { return None };
@@ -178,14 +185,14 @@ impl Run {
     /// running, and waits for its end.
     async fn operate(
         &self,
-        kind: &str,
+        kind: OperationKind,
         subject: Subject,
         lock: String,
         parameters: String,
     ) -> Result<(), VaultError> {
         let (state, runner) = (self.state(), self.proposer().me());
         let work = Work::Workflow(Workflow {
-            kind: kind.into(),
+            kind,
             project: None,
             subject,
             name: state.name_of(subject).cloned().ok_or_else(|| failed("it is deleted"))?,
@@ -260,7 +267,8 @@ impl Run {
         let parameters =
             json!(VaultVolume { partner: self.link.partner.clone(), record, size_bytes, data_bytes });
         let subject = Subject::Resource(resource.key());
-        self.operate(VAULT_RESTORE_KIND, subject, format!("restore {id}"), parameters.to_string()).await?;
+        self.operate(OperationKind::VaultRestore, subject, format!("restore {id}"), parameters.to_string())
+            .await?;
         self.result.bytes += data_bytes;
         Ok(())
     }

@@ -16,6 +16,7 @@ use scp_model::{
         node::{Mac, Rule, Source},
         spec::{Port, PortForward, SecurityGroup, Subnet},
     },
+    operation::OperationKind,
     resource::Spec,
     sandbox::Power,
     saved::{SavedRecord, SavedSpec},
@@ -216,7 +217,7 @@ impl Adapter<'_> {
             let is_original = resource.project == Some(self.request.project)
                 && state
                     .restorer_of(Subject::Resource(resource.key()))
-                    .is_none_or(|it| it.id != self.operation && !it.work.is_proof());
+                    .is_none_or(|it| it.id != self.operation && !it.work.is(OperationKind::BackupProof));
             if is_original && !self.is_proof() {
                 all.extend(addresses.iter().copied().filter(|_| self.shares_networks()));
                 all.extend(outside.as_ref().and_then(|it| it.address).map(IpAddr::V4));

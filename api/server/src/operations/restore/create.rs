@@ -12,7 +12,7 @@ use scp_model::{
     },
     image::Visibility,
     network::spec::FloatingIp,
-    operation::OperationFence,
+    operation::{OperationFence, OperationKind},
     resource::Spec,
     saved::{Restoration, RestoredDetails, SavedProject, SavedRecord, SavedSpec},
 };
@@ -236,7 +236,7 @@ impl Creation {
                     self.copied.extend(image.map(Subject::Image));
                     // Skip the policy check for a test restore, which another project's data policy must not block.
                     if let Some(id) = image
-                        && !run.record().is_some_and(|it| it.work.is_proof())
+                        && !run.record().is_some_and(|it| it.work.is(OperationKind::BackupProof))
                     {
                         data_keeps_policy(call, Subject::Image(id), project)?;
                     }

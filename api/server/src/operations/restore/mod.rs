@@ -28,7 +28,7 @@ use scp_model::{
     Name, ProjectId, Subject, Timestamp,
     backup_target::{RepositoryKey, SavedKind, SavedObject},
     command::Access,
-    operation::{OperationUpdate, PROOF_KIND, RESTORE_KIND, Workflow},
+    operation::{OperationKind, OperationUpdate, Workflow},
 };
 use scp_state::{State, backup_targets::RestorePoint};
 use serde::{Deserialize, Serialize};
@@ -131,13 +131,16 @@ impl Request {
     /// to the city instead of a project.
     pub(crate) fn work(&self, call: &Call) -> Workflow {
         let (owner, SavedObject { subject, name, kind, .. }) = (Subject::Project(self.project), &self.object);
-        let restore = |name: &Name| workflow::new(call, RESTORE_KIND, owner, name.clone());
+        let restore = |name: &Name| workflow::new(call, OperationKind::BackupRestore, owner, name.clone());
         let (mut work, lock) = match &self.purpose {
             Purpose::Return => (restore(name), format!("restore {}", subject.id())),
             Purpose::Copy(new) => (restore(new), format!("restore {} {} {new}", self.project, kind.word())),
             Purpose::Proof => {
                 let original = if call.state.name_of(*subject).is_some() { *subject } else { owner };
-                (workflow::new(call, PROOF_KIND, original, name.clone()), format!("proof {}", self.project))
+                (
+                    workflow::new(call, OperationKind::BackupProof, original, name.clone()),
+                    format!("proof {}", self.project),
+                )
             }
         };
         work.project.take_if(|_| self.is_of_project() && self.purpose != Purpose::Return);

@@ -6,7 +6,7 @@ use scp_cluster::Consistency;
 use scp_model::{
     Actor, Command, Digest, Subject, Timestamp,
     backup_target::{DAY_MS, ReportTarget, RepositoryReport, SavedKind, TargetReport},
-    operation::{OperationUpdate, Work},
+    operation::{OperationKind, OperationUpdate, Work},
 };
 use scp_state::State;
 use tokio::time::sleep;
@@ -53,10 +53,12 @@ fn next(state: &State, now: Timestamp) -> Option<Request> {
     }
     let point = state.proofs_due(now).into_iter().find(|point| {
         let ended = state.operations.ended.values();
-        !ended.filter(|it| it.work.is_proof() && now.since_ms(it.changed_at) < DAY_MS).any(|it| {
-            matches!(&it.work, Work::Workflow(it)
+        !ended
+            .filter(|it| it.work.is(OperationKind::BackupProof) && now.since_ms(it.changed_at) < DAY_MS)
+            .any(|it| {
+                matches!(&it.work, Work::Workflow(it)
                 if it.subject == point.object.subject && it.target.as_ref() == Some(&point.repository.target))
-        })
+            })
     })?;
     Some(Request::new(state, &point, None, Purpose::Proof))
 }

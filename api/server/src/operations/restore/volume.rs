@@ -38,7 +38,6 @@ use crate::{
     v1::{self, Problem},
 };
 
-pub(crate) const SCHEDULE_RESTORE_KIND: &str = "volume_restore";
 const BLOCK_BYTES: u64 = 1 << 20;
 
 /// Restores a schedule's backup into a new volume, and returns a reference to that volume.

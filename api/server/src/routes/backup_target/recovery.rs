@@ -4,8 +4,8 @@ use axum::http::StatusCode;
 use scp_cluster::Consistency;
 use scp_model::{
     Subject,
-    backup_target::{RECOVERY_KIND, RecoveryChoice, TargetChange},
-    operation::{Work, Workflow},
+    backup_target::{RecoveryChoice, TargetChange},
+    operation::{OperationKind, Work, Workflow},
 };
 
 use super::{command, find};
@@ -45,7 +45,7 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     let operation = call.state.running_recovery().map(|it| view::operation(&call, it));
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
     // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
-    let has_started = call.state.operations.all().any(|it| it.work.is_recovery());
+    let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));
     let pending = call.state.backups.lineage.recovery.clone().filter(|_| !has_started);
     if let Some(target) = pending {
         let (mut step, node) = (call.step(), call.cluster().node());
@@ -62,8 +62,8 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
 async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation, Problem> {
     let name = call.made(call.state.name_of(Subject::City))?.clone();
     let work = Workflow {
-        lock: Some(RECOVERY_KIND.into()),
-        ..workflow::new(call, RECOVERY_KIND, Subject::City, name)
+        lock: Some(OperationKind::CityRecovery.to_string()),
+        ..workflow::new(call, OperationKind::CityRecovery, Subject::City, name)
     };
     let refusal = workflow::perform(call, work, &choice, Prefer::RespondAsync).await.err();
     if let Some(own) = call.state.operations.get(workflow::id(call)) {

@@ -7,7 +7,7 @@ use scp_model::{
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     keys::KeyName,
-    operation::{BackupReference, Workflow},
+    operation::{BackupReference, OperationKind, Workflow},
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -19,7 +19,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
-    operations::{Prefer, restore::volume::SCHEDULE_RESTORE_KIND, workflow},
+    operations::{Prefer, workflow},
     v1::{self, Problem},
     view::{self, node_reference},
 };
@@ -259,8 +259,10 @@ pub(crate) async fn restore_scheduled_backup(
     let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     call.may_read(Access::Content, Subject::Resource(key)).await?;
     let (id, lock) = (workflow::id(&call), Some(format!("restore {project} volume {new}")));
-    let work =
-        Workflow { lock, ..workflow::new(&call, SCHEDULE_RESTORE_KIND, Subject::Project(project), new) };
+    let work = Workflow {
+        lock,
+        ..workflow::new(&call, OperationKind::VolumeRestore, Subject::Project(project), new)
+    };
     let reference = BackupReference { schedule: key.id, backup };
     let started = workflow::perform(&mut call, work, &reference, Prefer::RespondAsync).await;
     // Return the error only if no operation was created. An operation that failed immediately reports the

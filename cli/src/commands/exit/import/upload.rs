@@ -8,7 +8,7 @@ use scp_client::{
     problem::Code,
     v1,
 };
-use scp_model::image::UPLOAD_LABEL;
+use scp_model::{image::UPLOAD_LABEL, operation::OperationKind};
 use scp_workflow::{
     Request,
     project::import::{Files, Imported, ProjectImport, TEMPORARY_PREFIX, own_image},
@@ -86,7 +86,9 @@ impl Import<'_> {
         let query = v1::ListQuery { project, phase, ..Default::default() };
         // Tolerate "not found", because release 0.3 has no API route for operations.
         let running = found(collect(query, |query| self.client.list_operations(query)).await)?;
-        if let Some(earlier) = running.into_iter().flatten().find(|it| it.kind == "project_import") {
+        if let Some(earlier) =
+            running.into_iter().flatten().find(|it| it.kind == OperationKind::ProjectImport.name())
+        {
             self.app.out.talk("Waiting for the import that is running already.");
             self.wait_for(earlier).await?;
         }

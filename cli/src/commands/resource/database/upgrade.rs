@@ -1,6 +1,7 @@
 //! `scpctl db upgrade`: upgrades a database to a later major version, or reverts the upgrade.
 
 use scp_client::v1::{self, Database, DatabaseUpgradeRequest, Resource};
+use scp_model::operation::OperationKind;
 
 use super::find;
 use crate::{
@@ -40,8 +41,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if args.cancel {
         let (project, phase) = (database.project.map(|it| it.id), Some("running".into()));
         let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
-        let running =
-            client.list_operations(query).await?.items.into_iter().find(|it| it.kind == "db_upgrade");
+        let running = client
+            .list_operations(query)
+            .await?
+            .items
+            .into_iter()
+            .find(|it| it.kind == OperationKind::DatabaseUpgrade.name());
         let running =
             running.ok_or_else(|| CliError::usage(format!("no upgrade of {name} is in progress")))?;
         return app.out.data(&client.cancel_operation(&running.id).await?, operation::show);

@@ -5,8 +5,8 @@ use scp_model::{
     command::CreateImage,
     fill::FillStep,
     operation::{
-        ChangeOperation, CopyImage, CopySource, IMPORT_KIND, OperationChange, OperationError, OperationFence,
-        OperationUpdate, Work, Workflow,
+        ChangeOperation, CopyImage, CopySource, OperationChange, OperationError, OperationFence,
+        OperationKind, OperationUpdate, Work, Workflow,
     },
 };
 
@@ -45,7 +45,7 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
 /// Converts an image copy into a project import. Scripts select this by an operation name that starts with `import`.
 fn as_import(copy: &Work) -> Work {
     Work::Workflow(Workflow {
-        kind: IMPORT_KIND.into(),
+        kind: OperationKind::ProjectImport,
         project: copy.project(),
         subject: copy.subject(),
         name: copy.name().clone(),

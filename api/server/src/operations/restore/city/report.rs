@@ -6,7 +6,7 @@ use scp_cluster::probe::Recency;
 use scp_model::{
     Subject, Timestamp,
     backup_target::{RecoveryChoice, RepositoryKey, TargetLocation},
-    operation::OperationPhase,
+    operation::{OperationKind, OperationPhase},
     sandbox::Power,
 };
 use scp_state::{State, backup_targets::ChosenBackup};
@@ -137,8 +137,12 @@ pub(super) async fn conclude(
 /// do, repeats the previous recovery's messages, which may have gone unread.
 fn note_the_rest(run: &Run) {
     let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
-    let earlier =
-        state.operations.ended.values().filter(|it| it.work.is_recovery()).max_by_key(|it| it.ended_at);
+    let earlier = state
+        .operations
+        .ended
+        .values()
+        .filter(|it| it.work.is(OperationKind::CityRecovery))
+        .max_by_key(|it| it.ended_at);
     if let Some(earlier) = earlier.filter(|it| is_silent && it.phase == OperationPhase::Succeeded) {
         let report: OperationReport =
             workflow::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();

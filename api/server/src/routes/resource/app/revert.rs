@@ -13,7 +13,7 @@ use scp_model::{
     app::{App, Template},
     command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
     database::{Database, Encryption, Restore},
-    operation::{OperationUpdate, Workflow},
+    operation::{OperationKind, OperationUpdate, Workflow},
     resource::Spec,
     sandbox::Power,
     volume::Volume,
@@ -36,7 +36,6 @@ use crate::{
     v1::{self, Problem},
 };
 
-pub(crate) const KIND: &str = "app_rollback";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Base timeout, which outlasts the failover of a server. A revert also gets a second for each MiB of the
 /// share.
@@ -74,7 +73,8 @@ pub(crate) async fn revert_app(
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         let plan = Plan::new(&call.state, call.made(call.state.app(app.id))?, body.release)?;
-        let work = workflow::new(&call, KIND, Subject::Resource(app.key()), app.name.clone());
+        let work =
+            workflow::new(&call, OperationKind::AppRollback, Subject::Resource(app.key()), app.name.clone());
         let work = Workflow { lock: app.project.map(|it| format!("push {it} {}", app.name)), ..work };
         workflow::perform(&mut call, work, &plan, Prefer::RespondAsync).await?;
     }

@@ -8,7 +8,7 @@ use scp_model::{
         Database, DatabaseStatus, Engine,
         upgrade::{Upgrade, UpgradePhase},
     },
-    operation::Workflow,
+    operation::{OperationKind, Workflow},
     root::{Recipe, Software},
 };
 use scp_state::State;
@@ -90,8 +90,12 @@ pub(crate) async fn upgrade_database(
     if call.state.operations.get(id).is_none() {
         call.needs_level(Level::FOURTH)?;
         call.try_out(Command::StepDatabase(Box::new(order.clone())))?;
-        let work =
-            workflow::new(&call, "db_upgrade", Subject::Resource(database.key()), database.name.clone());
+        let work = workflow::new(
+            &call,
+            OperationKind::DatabaseUpgrade,
+            Subject::Resource(database.key()),
+            database.name.clone(),
+        );
         let work = Workflow { lock: Some(format!("upgrade {}", order.database)), ..work };
         workflow::perform(&mut call, work, &order, Prefer::RespondAsync).await?;
     }

@@ -8,10 +8,13 @@
 //! ```
 //! The API [seals](crate::secret) a record's parameters, report and error. [`Work`] only gains variants at its end.
 
+mod kind;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::kind::{KindRules, OperationKind, SettingsSource, Undo};
 use crate::{
     Actor, Command, Epoch, ImageId, Kind, Name, NodeId, OperationId, ProjectId, ResourceId, ResourceKey,
     Subject, Timestamp, VmId,
@@ -23,20 +26,6 @@ use crate::{
 /// Maximum number of attempts. The operation then fails at its next claim, so that work that crashes its
 /// runner is not retried forever.
 pub const ATTEMPTS_MAX: u32 = 10;
-/// The [kind](Workflow::kind) of a restore from a backup target.
-pub const RESTORE_KIND: &str = "backup_restore";
-/// The operation kind that creates a database from another database's backups. The operation has the id of the new database.
-pub const DATABASE_RESTORE_KIND: &str = "db_restore";
-/// The operation kind that imports a project.
-pub const IMPORT_KIND: &str = "project_import";
-/// The operation kind that dumps one database for a project's export.
-pub const EXPORT_DUMP_KIND: &str = "project_export";
-/// The operation kind that keeps the snapshots of a project's export while the client downloads them.
-pub const DOWNLOAD_KIND: &str = "export_download";
-/// The operation kind of a test restore (a *proof*). The restored objects are deleted even if the test succeeds.
-pub const PROOF_KIND: &str = "backup_proof";
-/// The operation kind that upgrades all servers' packages. Each server's upgrade is one [stage](OperationUpdate::StartStage).
-pub const UPGRADE_KIND: &str = "city_upgrade";
 /// Key of the entry in `Operation::checkpoints` that describes the operation's current stage.
 pub const STAGE: &str = "stage";
 /// Key of the entry in `Operation::checkpoints` that requests a cancellation before the operation's next stage.
@@ -127,8 +116,7 @@ pub enum Work {
 /// A sequence of requests to the API. Only the API knows its steps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workflow {
-    /// A code such as `dump_import`.
-    pub kind: String,
+    pub kind: OperationKind,
     /// The owning project; `None` for work on the city's servers.
     pub project: Option<ProjectId>,
     /// The project, or the existing object that the work reads or changes.
@@ -193,38 +181,25 @@ impl Work {
         }
     }
 
-    /// Whether this work restores all lost objects of the city.
-    pub fn is_recovery(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
+    /// The kind of a workflow. The other variants are kinds of their own.
+    pub fn kind(&self) -> Option<OperationKind> {
+        match self {
+            Self::CopyImage(_) | Self::SnapshotVm(_) => None,
+            Self::Workflow(workflow) => Some(workflow.kind),
+        }
     }
 
-    pub fn is_database_restore(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == DATABASE_RESTORE_KIND)
-    }
-
-    pub fn is_export_dump(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == EXPORT_DUMP_KIND)
-    }
-
-    pub fn is_download(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == DOWNLOAD_KIND)
-    }
-
-    pub fn is_project_import(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == IMPORT_KIND)
-    }
-
-    pub fn is_city_upgrade(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == UPGRADE_KIND)
-    }
-
-    pub fn is_proof(&self) -> bool {
-        matches!(self, Self::Workflow(it) if it.kind == PROOF_KIND)
+    pub fn is(&self, kind: OperationKind) -> bool {
+        self.kind() == Some(kind)
     }
 
     /// Whether this work creates objects from the [settings](crate::saved) in backups.
     pub fn recreates(&self) -> bool {
-        self.is_proof() || matches!(self, Self::Workflow(it) if it.kind == RESTORE_KIND)
+        self.kind().is_some_and(|kind| kind.rules().settings == SettingsSource::Backup)
+    }
+
+    pub fn undo(&self) -> Undo {
+        self.kind().map_or(Undo::Unprotected, |kind| kind.rules().undo)
     }
 
     /// Whether this work and `other` must not run at the same time.

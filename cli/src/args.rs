@@ -207,7 +207,7 @@ pub enum Command {
     SupportBundle(crate::commands::support_bundle::Args),
     Upgrade(crate::commands::upgrade::Args),
     Shutdown(crate::commands::shutdown::Args),
-    #[command(subcommand, visible_alias = "nodes", alias = "host")]
+    #[command(subcommand, visible_alias = "nodes")]
     Node(node::Command),
     #[command(subcommand, visible_alias = "tokens")]
     Token(token::Command),
@@ -242,21 +242,21 @@ pub enum Command {
     #[command(subcommand)]
     Processing(crate::commands::processing::Command),
     Verify(holdings::Verify),
-    #[command(subcommand, visible_alias = "apps", alias = "application")]
+    #[command(subcommand, visible_alias = "apps")]
     App(application::Command),
     #[command(subcommand, visible_alias = "shares")]
     Share(share::Command),
-    #[command(subcommand, visible_alias = "load-balancer", aliases = ["load-balancers", "loadbalancer"])]
+    #[command(subcommand, visible_alias = "load-balancer")]
     Lb(load_balancer::Command),
-    #[command(subcommand, visible_alias = "certificates", alias = "cert")]
+    #[command(subcommand, visible_alias = "certificates")]
     Certificate(certificate::Command),
-    #[command(subcommand, visible_alias = "vms", aliases = ["server", "instance"])]
+    #[command(subcommand, visible_alias = "vms")]
     Vm(vm::Command),
     #[command(subcommand, visible_alias = "images")]
     Image(image::Command),
     #[command(subcommand, visible_alias = "flavors")]
     Flavor(flavor::Command),
-    #[command(subcommand, visible_alias = "keypairs", alias = "key")]
+    #[command(subcommand, visible_alias = "keypairs")]
     Keypair(keypair::Command),
     #[command(subcommand, visible_aliases = ["volumes", "disk"])]
     Volume(volume::Command),
@@ -264,11 +264,11 @@ pub enum Command {
     Db(database::Command),
     #[command(subcommand)]
     Trash(trash::Command),
-    #[command(subcommand, visible_alias = "networks", alias = "net")]
+    #[command(subcommand, visible_alias = "networks")]
     Network(network::Command),
-    #[command(subcommand, visible_aliases = ["security-groups", "sg"], alias = "firewall")]
+    #[command(subcommand, visible_aliases = ["security-groups", "sg"])]
     SecurityGroup(security_group::Command),
-    #[command(subcommand, visible_alias = "floating-ips", alias = "fip")]
+    #[command(subcommand, visible_alias = "floating-ips")]
     FloatingIp(floating_ip::Command),
     #[command(subcommand, visible_alias = "external-networks")]
     ExternalNetwork(external_network::Command),
@@ -282,7 +282,7 @@ pub enum Command {
     IscsiExport(iscsi::Command),
     #[command(subcommand, visible_alias = "routers")]
     Router(router::Command),
-    #[command(subcommand, visible_alias = "departments", alias = "dept")]
+    #[command(subcommand, visible_alias = "departments")]
     Department(department::Command),
     #[command(subcommand, visible_alias = "projects")]
     Project(project::Command),
@@ -343,24 +343,16 @@ mod tests {
     }
 
     #[test]
-    fn former_spellings_give_the_same_command() {
-        let parse = |line: &str| {
-            format!("{:?}", Cli::try_parse_from(["scpctl"].into_iter().chain(line.split(' '))).unwrap())
-        };
-        for (former, current) in [
-            ("network change a --enabled false", "network set a --enabled false"),
-            ("subnet change a --dhcp false", "subnet set a --dhcp false"),
-            ("port change a", "port set a"),
-            ("router change a", "router set a"),
-            ("external-network change a --exclude b", "external-network set a --exclude b"),
-            ("backup target change a --pause", "backup target set a --pause"),
-            ("backup delete a", "backup unschedule a"),
-            ("backup rm a", "backup unschedule a"),
-            ("backup remove a", "backup unschedule a"),
-            ("security-group deny a icmp", "security-group revoke a icmp"),
-        ] {
-            assert_eq!(parse(former), parse(current));
+    fn the_help_shows_every_spelling() {
+        fn check(command: &clap::Command) {
+            let name = command.get_name();
+            assert_eq!(command.get_all_aliases().count(), command.get_visible_aliases().count(), "{name}");
+            for arg in command.get_arguments() {
+                assert_eq!(arg.get_all_aliases(), arg.get_visible_aliases(), "{name} {}", arg.get_id());
+            }
+            command.get_subcommands().for_each(check);
         }
+        check(&Cli::command());
     }
 
     #[test]
@@ -380,10 +372,9 @@ mod tests {
     #[test]
     fn nouns_and_verbs_of_other_clouds_are_understood() {
         for line in [
-            "scpctl server list",
             "scpctl vms ls",
             "scpctl vm launch web --image i --flavor f",
-            "scpctl instance get web",
+            "scpctl vm get web",
             "scpctl image rm debian",
             "scpctl image import debian.qcow2",
             "scpctl node ls",

@@ -60,7 +60,7 @@ pub struct Create {
     #[arg(long, short)]
     pub flavor: Option<String>,
     /// SSH key to let in (name or id); may be repeated
-    #[arg(long, short, visible_alias = "key", aliases = ["key-name", "ssh-key"])]
+    #[arg(long, short, visible_alias = "key")]
     pub keypair: Vec<String>,
     /// Give it a floating IP
     #[arg(long)]
@@ -99,7 +99,7 @@ pub struct Create {
     #[arg(long)]
     pub keep_partitions: bool,
     /// Only in this zone
-    #[arg(long, alias = "availability-zone")]
+    #[arg(long)]
     pub zone: Option<String>,
     /// Labels, such as team=water; several with commas
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label::label)]

@@ -53,13 +53,13 @@ pub enum Command {
     #[command(visible_aliases = ["get", "info"])]
     Show(Name),
     /// Upload a disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image; the format is found from its bytes
-    #[command(visible_aliases = ["create", "import"], alias = "upload")]
+    #[command(visible_aliases = ["create", "import"])]
     Add {
         /// The image's file (- for stdin), or its URL
         #[arg(required_unless_present = "from_volume")]
         file: Option<PathBuf>,
         /// The download's SHA-256 or SHA-512, or the URL or file of a list of them [default: the list beside the URL]
-        #[arg(long, aliases = ["sha256", "sha512"], value_name = "HEX|LIST", conflicts_with = "from_volume")]
+        #[arg(long, value_name = "HEX|LIST", conflicts_with = "from_volume")]
         checksum: Option<String>,
         /// Take what is in a volume now, instead of a file; a word in the file's place is the image's name
         #[arg(long, value_name = "VOLUME")]

@@ -21,7 +21,7 @@ pub struct Set {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Filter {
     /// Only those with these labels: team=water,env!=test; owner for any value, !owner for none
-    #[arg(long = "label", alias = "selector", short = 'l', value_name = "KEY=VALUE")]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE")]
     pub selector: Option<String>,
 }
 

@@ -47,7 +47,7 @@ pub struct Values {
     #[arg(long, value_name = "BOOL")]
     restrict_hosts: Option<bool>,
     /// The time zone of new databases, applications and cron jobs, such as Europe/Lisbon (initially the country's)
-    #[arg(long, value_name = "ZONE", alias = "timezone")]
+    #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// The locale of new databases and applications, such as pt-PT, or "" for none (initially the country's)
     #[arg(long)]

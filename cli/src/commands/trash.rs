@@ -30,18 +30,16 @@ pub enum Command {
         all_projects: bool,
     },
     /// Bring an entry back, with its data
-    #[command(alias = "undelete")]
     Restore {
         /// Its name or id
         entry: String,
         /// Its new name [default: its former name]
-        #[arg(long, alias = "as")]
+        #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
         kind: Kind,
     },
     /// Delete entries for good
-    #[command(aliases = ["delete", "rm", "empty"])]
     Purge {
         /// Their names or ids
         #[arg(value_name = "ENTRY", required_unless_present = "all", conflicts_with = "all")]

@@ -25,7 +25,7 @@ use crate::{
 #[command(verbatim_doc_comment)]
 pub enum Command {
     /// Create a VM and start it
-    #[command(visible_alias = "launch", aliases = ["run", "add", "new"])]
+    #[command(visible_alias = "launch")]
     Create(Box<create::Create>),
     /// Create a VM from an OVA or OVF export of VMware or VirtualBox
     ///

@@ -63,7 +63,7 @@ async function finishSteps(admin) {
 async function finishChecklist(_, browser) {
   await shell(`echo '${PASSWORD}' | scpctl user create administrator --city admin --password-file -`);
   try {
-    await shell(`scpctl app settings --mail-relay=smtp://${HOST}:2526 --mail-sender=noreply@town.example`);
+    await shell(`scpctl app settings set --mail-relay=smtp://${HOST}:2526 --mail-sender=noreply@town.example`);
     await shell("scpctl backup target run nas");
     await awaitRun();
     await visit(browser, "second-administrator", "finished the checklist", finishSteps);
@@ -136,7 +136,7 @@ export const tasks = [
   {
     name: "finish-checklist",
     needs: ["confirm-recovery-code", "create-vm", "create-database", "deploy-shop", "add-sftp-target"],
-    run: withSink(finishChecklist, "scpctl app settings --mail-relay="),
+    run: withSink(finishChecklist, "scpctl app settings set --mail-relay="),
   },
   { name: "follow-failure-in-portuguese", stage: "failures", needs: ["create-vm", "deploy-zip"], run: followFailure },
 ];

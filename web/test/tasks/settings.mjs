@@ -98,7 +98,7 @@ async function setDomainAndCertificate(admin) {
     const request = `curl -sm 10 --noproxy '*' --cacert town.pem --resolve ${site}:${N1} https://${site}/ || true`;
     await until("the site has the certificate", async () => (await shell(request)).includes("Guestbook"));
   } finally {
-    await shell(`scpctl app settings --domain ${domain}`);
+    await shell(`scpctl app settings set --domain ${domain}`);
   }
 }
 
@@ -162,11 +162,11 @@ async function planMaintenance(admin) {
 }
 
 export const tasks = [
-  { name: "set-mail-relay", run: withSink(setRelay, "scpctl app settings --mail-relay=") },
-  { name: "set-up-alerts", run: withSink(setUpAlerts, "scpctl app settings --mail-relay=") },
+  { name: "set-mail-relay", run: withSink(setRelay, "scpctl app settings set --mail-relay=") },
+  { name: "set-up-alerts", run: withSink(setUpAlerts, "scpctl app settings set --mail-relay=") },
   { name: "set-up-project-alerts", needs: ["add-people"], run: setUpProjectAlerts },
   { name: "set-proxy", run: withSink(setProxy, "scpctl proxy remove") },
-  { name: "set-up-acme", run: withSink(setUpAcme, "scpctl app settings --acme-directory=") },
+  { name: "set-up-acme", run: withSink(setUpAcme, "scpctl app settings set --acme-directory=") },
   { name: "set-domain-and-certificate", needs: ["deploy-zip"], run: setDomainAndCertificate },
   { name: "connect-directory", run: connectDirectory },
   { name: "edit-user", needs: ["add-people"], run: editUser },

@@ -68,7 +68,6 @@ pub enum Command {
     /// Make an image or a volume of a schedule's backup; `scpctl restore` restores from a target
     Restore(volumes::Restore),
     /// End schedules; the backups stay in their folder
-    #[command(aliases = ["delete", "rm", "remove"])]
     Unschedule {
         /// Their names or ids
         #[arg(value_name = "NAME", required = true)]

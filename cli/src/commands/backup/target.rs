@@ -48,7 +48,6 @@ pub enum Command {
         name: String,
     },
     /// Change a target's settings, credentials or address
-    #[command(alias = "change")]
     Set(Change),
     /// Back up everything now
     Run {

@@ -64,7 +64,7 @@ pub enum Command {
         #[arg(long, value_name = "COUNT")]
         vcpus: Option<u64>,
         /// Disk of each member [default: 10GiB]
-        #[arg(long, aliases = ["size", "disk"], value_name = "SIZE", value_parser = quantity::mib)]
+        #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
         storage: Option<u64>,
         /// Sort text by the rules of a language, for example pt-PT; it cannot be changed later [default: that of its dump, or the city's]
         #[arg(long)]

@@ -39,7 +39,6 @@ pub enum Command {
         reaches_servers: bool,
     },
     /// Change the excluded addresses, or whether VMs reach the servers' network
-    #[command(alias = "change")]
     Set {
         /// Its name or id
         name: String,

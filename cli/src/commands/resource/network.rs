@@ -26,7 +26,6 @@ pub enum Command {
     #[command(visible_alias = "add")]
     Create(Create),
     /// Disable or enable a network, or set its default for port security
-    #[command(alias = "change")]
     Set {
         /// Name or id of the network
         name: String,
@@ -54,7 +53,7 @@ pub struct Create {
     /// Its name
     name: String,
     /// Range of its addresses, for example 10.20.0.0/24; may be repeated
-    #[arg(long, aliases = ["subnet-range", "cidr"], value_name = "RANGE")]
+    #[arg(long, value_name = "RANGE")]
     range: Vec<String>,
     /// Router that joins it to other networks and to the outside
     #[arg(long)]

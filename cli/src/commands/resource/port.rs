@@ -42,7 +42,6 @@ pub enum Command {
         options: PortOptions,
     },
     /// Change a port's addresses, address pairs, security groups or port security, or disable it
-    #[command(alias = "change")]
     Set {
         /// Name or id of the port
         name: String,
@@ -63,15 +62,6 @@ pub enum Command {
     Detach {
         /// Name or id of the port
         port: String,
-    },
-    /// Replace a port's security groups; the former spelling of `port set --security-groups`
-    #[command(hide = true)]
-    Protect {
-        /// Name or id of the port
-        port: String,
-        /// The complete list of its security groups
-        #[arg(value_name = "GROUP", required = true)]
-        security_groups: Vec<String>,
     },
 }
 
@@ -130,10 +120,5 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Attach { port, vm } => belong(port, vm).await,
         Command::Detach { port } => belong(port, "").await,
-        Command::Protect { port, security_groups } => {
-            let change =
-                PortChange { security_groups: Some(security_groups.clone()), ..PortChange::default() };
-            super::change::<Port>(app, port, &change).await
-        }
     }
 }

@@ -28,7 +28,6 @@ pub enum Command {
         no_way_out: bool,
     },
     /// Set static routes, or disable or enable a router
-    #[command(alias = "change")]
     Set {
         /// Name or id of the router
         name: String,

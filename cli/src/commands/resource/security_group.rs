@@ -37,7 +37,6 @@ pub enum Command {
     /// Add a rule; it applies immediately to every VM with the group
     Allow(Rules),
     /// Remove a rule; connections that remain allowed are not cut
-    #[command(alias = "deny")]
     Revoke(Rules),
 }
 

@@ -23,7 +23,7 @@ pub enum Command {
         #[arg(long)]
         network: String,
         /// 10.20.0.0/24, or a /64 of IPv6
-        #[arg(long, aliases = ["subnet-range", "cidr"])]
+        #[arg(long)]
         range: String,
         /// Address of the router in it [default: the first one]
         #[arg(long, value_name = "ADDRESS")]
@@ -32,7 +32,6 @@ pub enum Command {
         options: SubnetOptions,
     },
     /// Change DHCP, DNS servers, pools or routes; VMs see the change when they renew their lease
-    #[command(alias = "change")]
     Set {
         /// Name or id of the subnet
         name: String,

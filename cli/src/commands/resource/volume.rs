@@ -34,7 +34,7 @@ pub enum Command {
         #[arg(long, value_name = "SIZE", value_parser = quantity::disk, required_unless_present = "from_image")]
         size: Option<quantity::Disk>,
         /// Image with its initial contents (name or id)
-        #[arg(long, aliases = ["image", "snapshot"], value_name = "IMAGE", visible_alias = "from-snapshot")]
+        #[arg(long, value_name = "IMAGE", visible_alias = "from-snapshot")]
         from_image: Option<String>,
         /// VM that gets it
         #[arg(long)]

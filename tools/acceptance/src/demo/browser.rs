@@ -74,7 +74,10 @@ pub fn open(city: &City) -> Result<Value> {
 pub fn open_applications(city: &City) -> Result<()> {
     let listener = forward::listen(ROUTER_PORTS)?;
     let port = listener.local_addr()?.port();
-    city.scpctl("n1", &["app", "settings", "--domain", "apps.localhost", "--https-port", &port.to_string()])?;
+    city.scpctl(
+        "n1",
+        &["app", "settings", "set", "--domain", "apps.localhost", "--https-port", &port.to_string()],
+    )?;
     let client = city.servers.outsider("applications", VISITOR)?;
     forward::start(city, &client, listener, &addresses(city, port)).map(drop)
 }

@@ -58,7 +58,7 @@ pub fn to_mirror(city: &City) -> Result<()> {
     let mut command = xtask(city, &mirror::machine(&city.servers)?)?;
     command.arg("mirror").arg(&city.servers.run.dir).stdin(File::open("/proc/self/ns/net")?);
     command.spawn().context("the mirror cannot be started")?;
-    city.scpctl("n1", &["app", "settings", "--registry", &format!("debian={}", mirror::URL)]).map(drop)
+    city.scpctl("n1", &["app", "settings", "set", "--registry", &format!("debian={}", mirror::URL)]).map(drop)
 }
 
 /// Serves the mirror. Standard input must be the host's network namespace.

@@ -8,13 +8,9 @@ use super::super::certificate::{self, Files, PEM_BYTES_MAX};
 use crate::{app::App, error::Result, files, output::fields, quantity};
 
 #[derive(Debug, clap::Args)]
-#[command(args_conflicts_with_subcommands = true, mut_args = |arg| arg.hide(true))]
 pub struct Command {
     #[command(subcommand)]
     verb: Option<Verb>,
-    // Release 0.3 has no verbs, so the options also work without `set`.
-    #[command(flatten)]
-    values: Args,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -105,10 +101,17 @@ struct Args {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    let args = match &command.verb {
-        Some(Verb::Set(values)) => values.as_ref(),
-        Some(Verb::Show) | None => &command.values,
-    };
+    match &command.verb {
+        Some(Verb::Set(args)) => set(args, app).await,
+        Some(Verb::Show) | None => {
+            let settings = app.client().await?.app_settings().await?;
+            certificate::warn(settings.wildcard.as_ref(), app);
+            app.out.data(&settings, show)
+        }
+    }
+}
+
+async fn set(args: &Args, app: &App) -> Result<()> {
     let read = |path: &str| files::text(Path::new(path), PEM_BYTES_MAX);
     let change = AppSettingsChange {
         domain: args.domain.clone(),

@@ -22,7 +22,7 @@ visit() {
 
 found() {
     scpctl init --city agueda --country PT
-    scpctl app settings --registry "debian=$MIRROR"
+    scpctl app settings set --registry "debian=$MIRROR"
 }
 
 deploy() {

@@ -272,7 +272,7 @@ administrator_alone() {
     local who
     for who in 'by admin' scpctl; do
         refused 'two approvers' $who volume export register stolen.raw
-        refused 'two approvers' $who backup delete health
+        refused 'two approvers' $who backup unschedule health
         refused 'two approvers' $who project erase health --confirm health
         refused 'two approvers' $who user grant admin --role member --in health
     done

@@ -111,18 +111,23 @@ certify() {
     note "$1" "$(sed -n 3p "$1.key")"
 }
 
+# The control city runs release 0.3, which takes these options without the verb.
+set_app_settings() {
+    if scpctl app settings --help | grep -w '^  set' >/dev/null; then scpctl app settings set "$@"; else scpctl app settings "$@"; fi
+}
+
 plant_certificates() {
     certify certificate_key portal.town.example
     scpctl certificate set portal.town.example --certificate certificate_key.pem --key certificate_key.key
     certify wildcard_key '*.apps.internal'
-    scpctl app settings --certificate wildcard_key.pem --key wildcard_key.key
-    scpctl app settings --no-certificate
+    set_app_settings --certificate wildcard_key.pem --key wildcard_key.key
+    set_app_settings --no-certificate
 }
 
 # Nothing listens at these loopback ports.
 plant_settings() {
-    scpctl app settings --mail-relay "smtps://town:$(mark relay_password)@127.0.0.1:4650" --mail-sender town@town.example
-    scpctl app settings --registry "pypi=https://town:$(mark mirror_password)@127.0.0.1:4430/simple"
+    set_app_settings --mail-relay "smtps://town:$(mark relay_password)@127.0.0.1:4650" --mail-sender town@town.example
+    set_app_settings --registry "pypi=https://town:$(mark mirror_password)@127.0.0.1:4430/simple"
     scpctl alert add "https://127.0.0.1:4430/$(mark webhook)" --name hook
 }
 

@@ -21,9 +21,9 @@ tunnelled() { proxied "TCP_TUNNEL/200 .* CONNECT $INTERNET:$1"; }
 # The proxy's CA is the one that signed the webhook's certificate.
 configure() {
     scpctl proxy set $TOWN:3128 --user cloud --password-file proxy-password --ca lab/server-ca.pem
-    scpctl app settings --domain $DOMAIN --trusted-proxy $TOWN --mail-relay "smtp://$TOWN:25?tls=required" --mail-ca relay.pem \
+    scpctl app settings set --domain $DOMAIN --trusted-proxy $TOWN --mail-relay "smtp://$TOWN:25?tls=required" --mail-ca relay.pem \
         --mail-sender noreply@town.example --mail-rewrite-from true
-    scpctl app settings --acme-directory https://$INTERNET:14000/dir --acme-root lab/server-ca.pem --acme-eab-id town \
+    scpctl app settings set --acme-directory https://$INTERNET:14000/dir --acme-root lab/server-ca.pem --acme-eab-id town \
         --acme-eab-key lab/eab.key --acme-dns-server $TOWN:5354 --acme-dns-key lab/tsig.key --acme-wildcard --wait
     scpctl proxy test >&2
     eventually listens $TOWN:636

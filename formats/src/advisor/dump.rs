@@ -231,7 +231,8 @@ impl Scanner<'_> {
     }
 
     fn examine(&mut self, excerpt: &Excerpt, first_line: usize) -> Option<CopiedRows> {
-        let (statement, code) = (decode(&excerpt.statement), decode(&excerpt.code));
+        let statement = String::from_utf8_lossy(&excerpt.statement).into_owned();
+        let code = String::from_utf8_lossy(&excerpt.code).into_owned();
         self.recognise(&code, first_line);
         let name = self.dump.name.clone();
         let place_in = |text: &str, offset| SourceLine {
@@ -334,14 +335,4 @@ impl Scanner<'_> {
                 .note_unknown("Whether passwords that are stored as salted hashes are defaults.");
         }
     }
-}
-
-/// Decodes text, treating anything that is not UTF-8 as Latin-1.
-fn decode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().iter().copied().map(char::from));
-    }
-    text
 }

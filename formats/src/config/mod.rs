@@ -19,6 +19,8 @@ pub use settings::{CronJob, Database, Instances, RuntimeChoice, Settings, Shared
 pub use values::parse_health;
 pub(crate) use values::{directory as shared_directory, prefix};
 
+use scp_client::input::text::{self, TextError};
+
 use crate::{Error, Result};
 
 /// Maximum size of a configuration file.
@@ -39,28 +41,24 @@ pub(crate) fn read_text(path: &Path) -> Result<String> {
     decode(&path.display().to_string(), &bytes)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark as PowerShell writes it. Lines end with `\n` in the
-/// result.
+/// Decodes a configuration file. Lines end with `\n` in the result.
 pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(Error::settings(format!("{file} exceeds the limit of 1 MiB for a configuration file")));
     }
-    let invalid = |line: usize| at_line(file, line, "the text is not UTF-8. Save the file as UTF-8");
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map_err(|_| invalid(1))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes)?,
-        _ if bytes.contains(&0) => return Err(invalid(1)),
-        _ => str::from_utf8(bytes).map_err(|error| invalid(line_at(bytes, error.valid_up_to())))?.to_owned(),
-    };
-    Ok(plain_lines(&text))
+
+    text::decode(bytes).map_err(|error| match error {
+        TextError::Binary => {
+            Error::settings(format!("{file} cannot be read: {error}. Save the file as UTF-8"))
+        }
+        TextError::OtherEncoding { line, .. } => {
+            at_line(file, line, "the text is not UTF-8. Save the file as UTF-8")
+        }
+    })
 }
 
 fn plain_lines(text: &str) -> String {
-    text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
+    text::unix_lines(text.trim_start_matches('\u{feff}'))
 }
 
 /// The number of the line that holds a byte, from 1.

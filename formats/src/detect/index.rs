@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use regex::Regex;
+use scp_client::input::text::decode_lossy;
 
 use super::Files;
 use crate::{path, private::ReadSeek};
@@ -72,12 +73,7 @@ impl<'a> Index<'a> {
 
     /// Returns a file's text, or an empty string if it is missing.
     pub fn text(&self, file: &str) -> String {
-        let bytes = self.bytes(file);
-        let text: String = match bytes.strip_prefix(b"\xff\xfe") {
-            // Decode UTF-16, which `pip freeze > requirements.txt` produces in PowerShell.
-            Some(wide) => wide.iter().step_by(2).map(|byte| char::from(*byte)).collect(),
-            None => String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned(),
-        };
+        let text = decode_lossy(&self.bytes(file)).into_owned();
         if text.contains('\n') { text } else { text.replace('\r', "\n") }
     }
 

@@ -7,6 +7,8 @@ use std::{
     process::Stdio,
 };
 
+use scp_client::input::text::decode_stream;
+
 use super::{DumpError, Engine};
 
 /// Number of bytes read to detect a format. The longest signature is that of a tar archive.
@@ -63,29 +65,26 @@ fn signature(input: &mut dyn Read) -> Result<Vec<u8>> {
 fn unpack<T>(mut input: Box<dyn Read + Send + '_>, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
     for _ in 0..LAYERS_MAX {
         let start = signature(&mut input)?;
-        let skipping = |count: usize| Cursor::new(start[count..].to_vec()).chain(input);
+        let mut whole = Cursor::new(start.clone()).chain(input);
         let is_tar = start.get(257..) == Some(b"ustar");
         input = match start[..] {
-            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(skipping(0))),
+            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(whole)),
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
-                Box::new(lzma_rust2::XzReader::new(io::BufReader::new(skipping(0)), true))
+                Box::new(lzma_rust2::XzReader::new(io::BufReader::new(whole), true))
             }
             // pzstd starts with a skippable frame.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-                Box::new(zstd::Decoder::new(skipping(0)).map_err(DumpError::Read)?)
+                Box::new(zstd::Decoder::new(whole).map_err(DumpError::Read)?)
             }
             [b'B', b'Z', b'h', ..] => return Err(DumpError::Packed { format: "bzip2", unpack: "bzcat" }),
             [b'7', b'z', 0xbc, 0xaf, ..] => {
                 return Err(DumpError::Packed { format: "7z", unpack: "7z x -so" });
             }
             _ if start.starts_with(b"PGDMP") || is_tar && start.starts_with(b"toc.dat\0") => {
-                return from_archive(Archive::Stream(&mut skipping(0)), engine, consume);
+                return from_archive(Archive::Stream(&mut whole), engine, consume);
             }
             _ if is_tar => return Err(DumpError::Packed { format: "tar", unpack: "tar -xOf" }),
-            [0xff, 0xfe, ..] => return consume(&mut Utf16::new(skipping(2), u16::from_le_bytes)),
-            [0xfe, 0xff, ..] => return consume(&mut Utf16::new(skipping(2), u16::from_be_bytes)),
-            [0xef, 0xbb, 0xbf, ..] => return consume(&mut skipping(3)),
-            _ => return consume(&mut skipping(0)),
+            _ => return consume(&mut decode_stream(whole).map_err(DumpError::Read)?),
         };
     }
     Err(DumpError::Read(io::Error::other("it is compressed too many times")))
@@ -133,40 +132,5 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
         }
         (Ok(_), _) if !status.success() => Err(DumpError::Archive(status.to_string())),
         (consumed, _) => consumed,
-    }
-}
-
-/// Converts UTF-16, which PowerShell's `>` writes, to UTF-8. Invalid input is an error, never a replacement character.
-struct Utf16<R> {
-    input: R,
-    decode: fn([u8; 2]) -> u16,
-    /// The first half of a surrogate pair at the end of the last block.
-    pending: Option<u16>,
-    converted: Cursor<String>,
-}
-
-impl<R: Read> Utf16<R> {
-    const BLOCK_BYTES: u64 = 64 << 10;
-
-    fn new(input: R, decode: fn([u8; 2]) -> u16) -> Self {
-        Self { input, decode, pending: None, converted: Cursor::default() }
-    }
-}
-
-impl<R: Read> Read for Utf16<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.converted.position() == self.converted.get_ref().len() as u64 {
-            let mut block = Vec::new();
-            let length = self.input.by_ref().take(Self::BLOCK_BYTES).read_to_end(&mut block)?;
-            let (pairs, odd) = block.as_chunks();
-            let mut units: Vec<u16> =
-                self.pending.take().into_iter().chain(pairs.iter().copied().map(self.decode)).collect();
-            if length as u64 == Self::BLOCK_BYTES {
-                self.pending = units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
-            }
-            let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-            self.converted = Cursor::new(text.ok_or_else(|| io::Error::other("invalid UTF-16"))?);
-        }
-        self.converted.read(buffer)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use scp_client::input::text::{decode_lossy, unix_lines};
 use scp_client::v1::{
     ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
     IMPORT_NAME_BYTES_MAX,
@@ -64,7 +65,7 @@ type Properties = BTreeMap<String, u64>;
 
 /// The text of a descriptor or a manifest. XML may be in UTF-16.
 pub fn text(bytes: &[u8]) -> String {
-    scp_client::input::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+    unix_lines(&decode_lossy(bytes))
 }
 
 /// Parses a descriptor. `configuration` selects one of an appliance's sizes.

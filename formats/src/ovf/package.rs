@@ -197,7 +197,7 @@ impl Package {
         if head.get(257..262) == Some(b"ustar") {
             return Self::of_archive(&file);
         }
-        if descriptor::text(&head).trim_start_matches('\u{feff}').trim_start().starts_with('<') {
+        if descriptor::text(&head).trim_start().starts_with('<') {
             return Ok(Self { descriptor: file, folder: Folder::beside(path) });
         }
         let shown = quoted(&path.to_string_lossy());

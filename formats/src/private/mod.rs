@@ -13,6 +13,7 @@ use std::{
 };
 
 use regex::Regex;
+use scp_client::input::text::decode_lossy;
 use scp_model::app::{Program, Runtime, serving::Private};
 
 pub use self::{
@@ -25,7 +26,7 @@ use crate::{detect::index::pattern, path};
 /// How much of a file is searched for a password.
 const HEAD_BYTES: u64 = 256 << 10;
 /// How much of a file is searched for the marks of a dump or a key. Documents may quote those further down.
-const MARK_BYTES: usize = 2048;
+const MARK_CHARACTERS: usize = 2048;
 /// Markers that dump programs write in their first lines.
 const DUMP_MARKS: [&str; 6] = [
     "-- MySQL dump",
@@ -92,14 +93,8 @@ pub fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
 
 /// Classifies a file other than an archive, for a server that would send it as it is.
 pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
-    // PowerShell saves a program's output as UTF-16. All marks are ASCII, so they remain without the zeros.
-    if let [0xff, 0xfe, text @ ..] | [0xfe, 0xff, text @ ..] = head {
-        let narrow: Vec<u8> = text.iter().copied().filter(|byte| (1..0x80).contains(byte)).collect();
-        return by_content(name, &narrow);
-    }
-
-    let start = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
-    let first_word = start.trim_start_matches('\u{feff}').trim_start();
+    let start = beginning(head);
+    let first_word = start.trim_start();
     let is_document = is_listed(DOCUMENTS, &path::extension(name));
     match () {
         () if starts_php(first_word) || start.starts_with("#!/") => Some(Private::Script),
@@ -109,8 +104,15 @@ pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
         () if is_session(name) || LOGIN_FILE.is_match(&start) => Some(Private::Password),
         () if has_rows(&start) => Some(Private::Dump),
         () if password::is_in_settings(name, head) => Some(Private::Password),
-        () => by_marks(head),
+        () => by_marks(&start),
     }
+}
+
+/// The text in which marks are searched for.
+fn beginning(head: &[u8]) -> String {
+    // UTF-16 has two bytes for each character, and a byte order mark.
+    let length = head.len().min(2 * MARK_CHARACTERS + 2);
+    decode_lossy(&head[..length]).chars().take(MARK_CHARACTERS).collect()
 }
 
 /// Whether a name is that of PHP's file for a visitor's session. The name alone lets somebody take the session over.
@@ -127,8 +129,7 @@ fn starts_php(text: &str) -> bool {
 }
 
 /// Recognises databases, keys, and the output of dump programs.
-fn by_marks(head: &[u8]) -> Option<Private> {
-    let head = String::from_utf8_lossy(&head[..head.len().min(MARK_BYTES)]);
+fn by_marks(head: &str) -> Option<Private> {
     let has_line = |is_it: fn(&str) -> bool| head.lines().any(is_it);
     match () {
         () if head.starts_with("SQLite format 3\0") => Some(Private::Database),

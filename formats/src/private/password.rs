@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
+use scp_client::input::text::decode_lossy;
 
 use super::is_listed;
 use crate::{detect::index::pattern, path};
@@ -70,10 +71,11 @@ pub(super) fn is_in_settings(name: &str, head: &[u8]) -> bool {
 
 /// Whether a file of any text format has a password.
 pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
-    if content.contains(&0) || is_translation(name) {
+    let text = decode_lossy(content);
+    if text.contains('\0') || is_translation(name) {
         return false;
     }
-    let text = String::from_utf8_lossy(content);
+
     let extension = path::extension(name);
     let is_plain = extension.is_empty() || is_listed(PLAIN_FORMATS, &extension);
     let has_key = text.contains("PRIVATE KEY-----\\nMI");

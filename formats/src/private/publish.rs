@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeSet, io::Read};
 
+use scp_client::input::text::decode_lossy;
 use scp_model::app::{Program, serving::Private};
 
 use super::{
-    archive, by_marks, has_rows, is_archive, is_in_library, is_listed, is_public_format, password, read_head,
+    archive, beginning, by_marks, has_rows, is_archive, is_in_library, is_listed, is_public_format, password,
+    read_head,
 };
 use crate::{
     Error, Kind, Package, Result, Settings,
@@ -170,13 +172,13 @@ impl<'a> Review<'a> {
         let mut content = file.content.open()?;
         let head = read_head(&mut content)?;
         let extension = path::extension(name);
-        let is_sql_with_rows = || extension == "sql" && has_rows(&String::from_utf8_lossy(&head));
+        let is_sql_with_rows = || extension == "sql" && has_rows(&decode_lossy(&head));
 
         let kind = match () {
             () if is_listed(CODE_ARCHIVES, &extension) => None,
             () if is_archive(&head) && is_public_format(name) => None,
             () if is_archive(&head) => archive::inspect(name, &mut content),
-            () => by_marks(&head).or_else(|| is_sql_with_rows().then_some(Private::Dump)),
+            () => by_marks(&beginning(&head)).or_else(|| is_sql_with_rows().then_some(Private::Dump)),
         };
         Ok(match kind {
             Some(kind) => Verdict::Omit(kind.description()),

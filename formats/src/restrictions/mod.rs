@@ -12,6 +12,7 @@ mod nginx;
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
 
 use regex::{Regex, RegexBuilder};
+use scp_client::input::text::decode_lossy;
 use scp_model::app::serving::ClosedPath;
 
 use crate::{detect::index::is_foreign, path, private::is_in_library};
@@ -218,7 +219,7 @@ pub fn unused_paths(package: &Path, document_root: &str) -> Vec<ClosedPath> {
         let mut bytes = Vec::new();
         let file = files.get(name).and_then(|name| File::open(package.join(name)).ok());
         file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok());
-        String::from_utf8_lossy(&bytes).into_owned()
+        decode_lossy(&bytes).into_owned()
     };
     let unused = |restriction: Restriction| match restriction.scope {
         Scope::Path { unused, .. } => unused,

@@ -3,19 +3,25 @@
 //! Windows editors start a file with a byte order mark, or write UTF-16; some end lines with a carriage return. macOS enters
 //! `é` as two characters where Linux enters one. Text copied from web pages contains non-standard spaces and invisible
 //! characters.
+//!
+//! A text is UTF-8 unless its byte order mark says otherwise. No encoding is guessed.
 
-use std::fmt::Write as _;
+use std::{
+    borrow::Cow,
+    fmt::Write as _,
+    io::{self, BufRead, BufReader, Cursor, Read},
+};
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use unicode_normalization::UnicodeNormalization;
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The byte order mark, as a character.
 const MARK: char = '\u{feff}';
 
 /// Why bytes are not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
-    #[error("it is not text")]
+    #[error("it is not text, or it is UTF-16 that is damaged or lacks its byte order mark")]
     Binary,
     #[error(
         "it is not UTF-8: the byte {byte:#04x} in line {line} is none of its letters. Save it as UTF-8, or convert \
@@ -27,44 +33,80 @@ pub enum TextError {
 /// Decodes a file's bytes to UTF-8 with Unix line endings.
 ///
 /// # Errors
-/// Where the encoding cannot be told from the bytes.
+/// If the bytes are not text, or are in another encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    let text = match utf16(bytes) {
-        Some(text) => text?,
-        None => utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes))?.to_owned(),
-    };
-    Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    if text.contains('\0') || is_malformed && encoding != UTF_8 {
+        return Err(TextError::Binary);
+    }
+
+    if is_malformed {
+        let offset = Encoding::utf8_valid_up_to(bytes);
+        let line = bytes[..offset].iter().filter(|byte| **byte == b'\n').count() + 1;
+        return Err(TextError::OtherEncoding { line, byte: bytes[offset] });
+    }
+    Ok(unix_lines(&text))
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
-    std::str::from_utf8(bytes).map_err(|error| {
-        let (good, rest) = bytes.split_at(error.valid_up_to());
-        let byte = rest.first().copied().unwrap_or_default();
-        // Recognise Western European letters in the encoding that Windows and old Unix programs wrote.
-        let is_text = bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace());
-        let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
-        if is_text { TextError::OtherEncoding { line, byte } } else { TextError::Binary }
-    })
+/// Decodes a file that is only searched. Invalid bytes become U+FFFD, so the ASCII in a Latin-1 file remains.
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
-/// Decodes UTF-16, which is recognised by its byte order mark, or by every other byte at the beginning being
-/// zero. No text in another encoding has that pattern.
-fn utf16(bytes: &[u8]) -> Option<Result<String, TextError>> {
-    let (little, rest) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (true, rest),
-        [0xfe, 0xff, rest @ ..] => (false, rest),
-        [1..=255, 0, 1..=255, 0, ..] => (true, bytes),
-        [0, 1..=255, 0, 1..=255, ..] => (false, bytes),
-        _ => return None,
-    };
-    let (units, odd) = rest.as_chunks::<2>();
-    let units =
-        units.iter().map(|unit| if little { u16::from_le_bytes(*unit) } else { u16::from_be_bytes(*unit) });
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    Some(match text {
-        Ok(text) if odd.is_empty() && !text.contains('\0') => Ok(text),
-        Ok(_) | Err(_) => Err(TextError::Binary),
-    })
+/// Decodes a stream that has a byte order mark of UTF-16, and removes that of UTF-8. All other bytes pass unchanged,
+/// because a dump can hold binary values.
+///
+/// # Errors
+/// If the stream cannot be read. Invalid UTF-16 is an error of the returned reader.
+pub fn decode_stream<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut start = Vec::new();
+    input.by_ref().take(MARK.len_utf8() as u64).read_to_end(&mut start)?;
+    let (encoding, mark_length) = Encoding::for_bom(&start).unwrap_or((UTF_8, 0));
+    let rest = Cursor::new(start.split_off(mark_length)).chain(input);
+    if encoding == UTF_8 {
+        return Ok(Box::new(rest));
+    }
+
+    let decoder = Some(encoding.new_decoder_without_bom_handling());
+    Ok(Box::new(Utf16Reader { input: BufReader::new(rest), decoder, decoded: Cursor::default() }))
+}
+
+/// Converts UTF-16 to UTF-8. Unlike `encoding_rs_io`, it never replaces invalid input.
+struct Utf16Reader<R> {
+    input: R,
+    /// `None` after the end of the input.
+    decoder: Option<Decoder>,
+    decoded: Cursor<String>,
+}
+
+impl<R: BufRead> Read for Utf16Reader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        const BLOCK_BYTES: usize = 16 << 10;
+
+        while self.decoded.fill_buf()?.is_empty()
+            && let Some(decoder) = &mut self.decoder
+        {
+            let bytes = self.input.fill_buf()?;
+            let is_last = bytes.is_empty();
+            let mut text = String::with_capacity(BLOCK_BYTES);
+            let (result, length) = decoder.decode_to_string_without_replacement(bytes, &mut text, is_last);
+            self.input.consume(length);
+
+            if is_last {
+                self.decoder = None;
+            }
+            if let DecoderResult::Malformed(..) = result {
+                return Err(io::Error::other("invalid UTF-16"));
+            }
+            self.decoded = Cursor::new(text);
+        }
+        self.decoded.read(buffer)
+    }
+}
+
+/// Replaces the line endings of Windows and of old Macs.
+pub fn unix_lines(text: &str) -> String {
+    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Cleans a value that was typed or pasted: removes invisible characters, and turns each space into an
@@ -126,22 +168,42 @@ mod tests {
         let windows = text.replace('\n', "\r\n");
         for (saved_by, bytes) in [
             ("an editor of Linux", text.as_bytes().to_vec()),
-            ("Notepad", [UTF8_MARK, windows.as_bytes()].concat()),
+            ("Notepad", format!("{MARK}{windows}").into_bytes()),
             ("PowerShell's >", [b"\xff\xfe".to_vec(), utf16(&windows, true)].concat()),
             ("Java", [b"\xfe\xff".to_vec(), utf16(text, false)].concat()),
             ("an old Mac", text.replace('\n', "\r").into_bytes()),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{saved_by}");
         }
-        assert_eq!(decode(&utf16("ssh-rsa", true)).as_deref(), Ok("ssh-rsa"), "iconv writes no mark");
-        assert_eq!(decode(&utf16("ssh-rsa", false)).as_deref(), Ok("ssh-rsa"));
+    }
+
+    #[test]
+    fn a_searched_file_keeps_its_ascii() {
+        assert_eq!(decode_lossy(b"contrase\xf1a='x'"), "contrase\u{fffd}a='x'");
+        assert_eq!(decode_lossy(&utf16("\u{feff}Łódź=1", false)), "Łódź=1");
+    }
+
+    #[test]
+    fn a_stream_is_converted_without_loss_or_is_refused() {
+        let read = |bytes: &[u8]| {
+            let mut all = Vec::new();
+            decode_stream(bytes).and_then(|mut reader| reader.read_to_end(&mut all)).ok()?;
+            Some(all)
+        };
+        let tree = utf16("\u{feff}a🌳", false);
+
+        assert_eq!(read(&tree).as_deref(), Some("a🌳".as_bytes()));
+        assert_eq!(read(b"\xef\xbb\xbf\xe1\0").as_deref(), Some(b"\xe1\0".as_slice()));
+        assert_eq!(read(&tree[..tree.len() - 1]), None);
+        assert_eq!(read(&tree[..tree.len() - 2]), None);
     }
 
     #[test]
     fn what_cannot_be_told_is_refused_with_its_line() {
         assert_eq!(decode(b"ol\xe1\n"), Err(TextError::OtherEncoding { line: 1, byte: 0xe1 }));
         assert_eq!(decode(b"a\n\nol\xe1\n"), Err(TextError::OtherEncoding { line: 3, byte: 0xe1 }));
-        assert_eq!(decode(b"\x7fELF\x02\x01\xff"), Err(TextError::Binary));
+        assert_eq!(decode(b"\x7fELF\x02\x01\x01\0\xff"), Err(TextError::Binary));
+        assert_eq!(decode(&utf16("ssh-rsa", true)), Err(TextError::Binary), "UTF-16 without a mark");
         assert_eq!(decode(b"\xff\xfea"), Err(TextError::Binary));
     }
 

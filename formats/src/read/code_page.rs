@@ -3,66 +3,46 @@
 
 use std::collections::BTreeSet;
 
-/// For each code page, the characters of the bytes from 128 on. The first page is the one that the ZIP format
-/// specifies.
-const PAGES: [&str; 9] = [
-    // Code page 437
-    "ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜ¢£¥₧ƒ\
-     áíóúñÑªº¿⌐¬½¼¡«»░▒▓│┤╡╢╖╕╣║╗╝╜╛┐\
-     └┴┬├─┼╞╟╚╔╩╦╠═╬╧╨╤╥╙╘╒╓╫╪┘┌█▄▌▐▀\
-     αßΓπΣσµτΦΘΩδ∞φε∩≡±≥≤⌠⌡÷≈°∙·√ⁿ²■\u{a0}",
-    // Code page 850
-    "ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜø£Ø×ƒ\
-     áíóúñÑªº¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐\
-     └┴┬├─┼ãÃ╚╔╩╦╠═╬¤ðÐÊËÈıÍÎÏ┘┌█▄¦Ì▀\
-     ÓßÔÒõÕµþÞÚÛÙýÝ¯´\u{ad}±‗¾¶§÷¸°¨·¹³²■\u{a0}",
-    // Code page 737
-    "ΑΒΓΔΕΖΗΘΙΚΛΜΝΞΟΠΡΣΤΥΦΧΨΩαβγδεζηθ\
-     ικλμνξοπρσςτυφχψ░▒▓│┤╡╢╖╕╣║╗╝╜╛┐\
-     └┴┬├─┼╞╟╚╔╩╦╠═╬╧╨╤╥╙╘╒╓╫╪┘┌█▄▌▐▀\
-     ωάέήϊίόύϋώΆΈΉΊΌΎΏ±≥≤ΪΫ÷≈°∙·√ⁿ²■\u{a0}",
-    // Code page 852
-    "ÇüéâäůćçłëŐőîŹÄĆÉĹĺôöĽľŚśÖÜŤťŁ×č\
-     áíóúĄąŽžĘę¬źČş«»░▒▓│┤ÁÂĚŞ╣║╗╝Żż┐\
-     └┴┬├─┼Ăă╚╔╩╦╠═╬¤đĐĎËďŇÍÎě┘┌█▄ŢŮ▀\
-     ÓßÔŃńňŠšŔÚŕŰýÝţ´\u{ad}˝˛ˇ˘§÷¸°¨˙űŘř■\u{a0}",
-    // Code page 857
-    "ÇüéâäàåçêëèïîıÄÅÉæÆôöòûùİÖÜø£ØŞş\
-     áíóúñÑĞğ¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐\
-     └┴┬├─┼ãÃ╚╔╩╦╠═╬¤ºªÊËÈ\u{fffd}ÍÎÏ┘┌█▄¦Ì▀\
-     ÓßÔÒõÕµ\u{fffd}×ÚÛÙìÿ¯´\u{ad}±\u{fffd}¾¶§÷¸°¨·¹³²■\u{a0}",
-    // Code page 775
-    "ĆüéāäģåćłēŖŗīŹÄÅÉæÆōöĢ¢ŚśÖÜø£Ø×¤\
-     ĀĪóŻżź”¦©®¬½¼Ł«»░▒▓│┤ĄČĘĖ╣║╗╝ĮŠ┐\
-     └┴┬├─┼ŲŪ╚╔╩╦╠═╬Žąčęėįšųūž┘┌█▄▌▐▀\
-     ÓßŌŃõÕµńĶķĻļņĒŅ’\u{ad}±“¾¶§÷„°∙·¹³²■\u{a0}",
-    // Code page 866
-    "АБВГДЕЖЗИЙКЛМНОПРСТУФХЦЧШЩЪЫЬЭЮЯ\
-     абвгдежзийклмноп░▒▓│┤╡╢╖╕╣║╗╝╜╛┐\
-     └┴┬├─┼╞╟╚╔╩╦╠═╬╧╨╤╥╙╘╒╓╫╪┘┌█▄▌▐▀\
-     рстуфхцчшщъыьэюяЁёЄєЇїЎў°∙·√№¤■\u{a0}",
-    // Code page 1252
-    "€\u{fffd}‚ƒ„…†‡ˆ‰Š‹Œ\u{fffd}Ž\u{fffd}\u{fffd}‘’“”•–—˜™š›œ\u{fffd}žŸ\
-     \u{a0}¡¢£¤¥¦§¨©ª«¬\u{ad}®¯°±²³´µ¶·¸¹º»¼½¾¿\
-     ÀÁÂÃÄÅÆÇÈÉÊËÌÍÎÏÐÑÒÓÔÕÖ×ØÙÚÛÜÝÞß\
-     àáâãäåæçèéêëìíîïðñòóôõö÷øùúûüýþÿ",
-    // Code page 1253
-    "€\u{fffd}‚ƒ„…†‡\u{fffd}‰\u{fffd}‹\u{fffd}\u{fffd}\u{fffd}\u{fffd}\u{fffd}‘’“”•–—\u{fffd}™\u{fffd}›\u{fffd}\u{fffd}\u{fffd}\u{fffd}\
-     \u{a0}΅Ά£¤¥¦§¨©\u{fffd}«¬\u{ad}®―°±²³΄µ¶·ΈΉΊ»Ό½ΎΏ\
-     ΐΑΒΓΔΕΖΗΘΙΚΛΜΝΞΟΠΡ\u{fffd}ΣΤΥΦΧΨΩΪΫάέήί\
-     ΰαβγδεζηθικλμνξοπρςστυφχψωϊϋόύώ\u{fffd}",
+use encoding_rs::{Encoding, WINDOWS_1252_INIT, WINDOWS_1253_INIT};
+use oem_cp::code_table::DECODING_TABLE_CP_MAP;
+use percent_encoding::percent_decode;
+
+/// The code pages that are tried. Of equally likely ones, the first is chosen.
+static PAGES: [CodePage; 9] = [
+    CodePage::Dos(437),
+    CodePage::Dos(850),
+    CodePage::Dos(737),
+    CodePage::Dos(852),
+    CodePage::Dos(857),
+    CodePage::Dos(775),
+    CodePage::Dos(866),
+    CodePage::Windows(&WINDOWS_1252_INIT),
+    CodePage::Windows(&WINDOWS_1253_INIT),
 ];
 /// Maximum number of file names that are searched for in the package's text to guess the code page.
 const NAMES_MAX: usize = 64;
 
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct CodePage(usize);
+#[derive(Debug, Clone, Copy)]
+pub(super) enum CodePage {
+    Dos(u16),
+    Windows(&'static Encoding),
+}
+
+impl Default for CodePage {
+    /// The code page that the ZIP format specifies.
+    fn default() -> Self {
+        Self::Dos(437)
+    }
+}
 
 impl CodePage {
     pub fn decode(self, name: &[u8]) -> String {
-        let high = |byte: u8| PAGES[self.0].chars().nth(usize::from(byte - 128));
-        let decode = |byte: &u8| if byte.is_ascii() { Some(char::from(*byte)) } else { high(*byte) };
-        name.iter().map(|byte| decode(byte).expect("a page has 128 characters")).collect()
+        match self {
+            Self::Dos(number) => {
+                DECODING_TABLE_CP_MAP.get(&number).expect("oem_cp has our pages").decode_string_lossy(name)
+            }
+            Self::Windows(encoding) => encoding.decode_without_bom_handling(name).0.into_owned(),
+        }
     }
 
     /// Guesses the code page under which `text` mentions the most of these file names. Also returns whether
@@ -72,7 +52,7 @@ impl CodePage {
         let parts: BTreeSet<&[u8]> = parts.filter(|part| !part.is_ascii()).collect();
         let score =
             |page: Self| parts.iter().take(NAMES_MAX).filter(|it| text.contains(&page.decode(it))).count();
-        let scores: Vec<(Self, usize)> = (0..PAGES.len()).map(|at| (Self(at), score(Self(at)))).collect();
+        let scores: Vec<(Self, usize)> = PAGES.iter().map(|page| (*page, score(*page))).collect();
         let most = scores.iter().map(|it| it.1).max().unwrap_or_default();
         let mut best = scores.into_iter().filter(|it| it.1 == most).map(|it| it.0);
         let first = best.next().unwrap_or_default();
@@ -81,14 +61,8 @@ impl CodePage {
 }
 
 /// Extracts the lines of a file that may mention a non-ASCII file name, with URL escapes decoded.
-pub(super) fn mentions(mut rest: &[u8]) -> String {
-    let mut bytes = Vec::with_capacity(rest.len());
-    while let Some((first, after)) = rest.split_first() {
-        let digits = after.get(..2).filter(|_| *first == b'%').and_then(|it| str::from_utf8(it).ok());
-        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(escaped.unwrap_or(*first));
-        rest = &after[if escaped.is_some() { 2 } else { 0 }..];
-    }
+pub(super) fn mentions(content: &[u8]) -> String {
+    let bytes: Vec<u8> = percent_decode(content).collect();
     let lines = bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| !line.is_ascii());
     lines.map(String::from_utf8_lossy).collect()
 }
@@ -96,7 +70,8 @@ pub(super) fn mentions(mut rest: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn each_page_has_a_character_for_each_byte() {
-        assert!(super::PAGES.iter().all(|page| page.chars().count() == 128));
+    fn each_page_reads_the_letters_of_its_languages() {
+        let read = super::PAGES.map(|page| page.decode(b"a\x80\xa4\xe4"));
+        assert_eq!(read, ["aÇñΣ", "aÇñõ", "aΑνϊ", "aÇĄń", "aÇñõ", "aĆżõ", "aАдф", "a€¤ä", "a€¤δ"]);
     }
 }

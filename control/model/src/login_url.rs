@@ -113,7 +113,12 @@ impl<'a> LoginUrl<'a> {
 }
 
 fn escape(text: &str) -> String {
-    percent_encode(&percent_decode_str(text).collect::<Vec<u8>>(), ESCAPED).to_string()
+    percent_encoded(percent_decode_str(text).collect::<Vec<u8>>())
+}
+
+/// Encodes one part of a URL, such as a password or a segment of its path.
+pub fn percent_encoded(part: impl AsRef<[u8]>) -> String {
+    percent_encode(part.as_ref(), ESCAPED).to_string()
 }
 
 /// Removes a final `/@SCOPE` of npm. A host in its place has a dot, a port or a path.

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scp_client::input::text::{decode_lossy, unix_lines};
-use scp_client::v1::{
-    ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
-    IMPORT_NAME_BYTES_MAX,
+use scp_client::{
+    input::text::{decode_lossy, unix_lines},
+    v1::{
+        ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
+        IMPORT_NAME_BYTES_MAX,
+    },
 };
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 

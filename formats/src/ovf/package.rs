@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use percent_encoding::percent_decode_str;
 use scp_client::{client::FilePart, v1::ExportedFile};
 use scp_model::image::IMAGE_BYTES_MAX;
 use tempfile::NamedTempFile;
@@ -131,15 +132,7 @@ impl Folder {
 }
 
 fn percent_decoded(name: &str) -> String {
-    let mut pieces = name.split('%');
-    let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
-    for piece in pieces {
-        match piece.split_at_checked(2).and_then(|it| Some((u8::from_str_radix(it.0, 16).ok()?, it.1))) {
-            Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            None => bytes.extend([b'%'].into_iter().chain(piece.bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode_str(name).decode_utf8_lossy().into_owned()
 }
 
 /// The stored files of one disk or CD.

@@ -14,6 +14,7 @@ use scp_cluster::{CityQuestion, ClusterError, chunks};
 use scp_model::{
     Digest, Level, Name, ProjectId, Rejection, Subject,
     image::{CHUNK_BYTES, ImageContent, Origin},
+    login_url::percent_encoded,
     residency::DataClass,
 };
 use sha2::{Digest as _, Sha256};
@@ -127,7 +128,7 @@ fn broken(why: &str) -> Problem {
 
 impl Source {
     async fn ask(&self, below: &[&str]) -> Result<Bytes, Problem> {
-        let path = [&["/v1/images", &encoded(&self.image)], below].concat().join("/");
+        let path = [&["/v1/images", &percent_encoded(&self.image)], below].concat().join("/");
         // Check for each piece: a copy takes minutes, and must end when its treaty does.
         let treaty = treaty_in_force(&self.call, &self.city).await?;
         let question = CityQuestion { treaty, path, headers: self.headers.clone() };
@@ -165,11 +166,4 @@ impl Source {
         });
         fetched.buffered(AHEAD)
     }
-}
-
-/// Encodes a text as a path segment.
-fn encoded(text: &str) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
-    let write = |byte: u8| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    text.bytes().map(write).collect()
 }

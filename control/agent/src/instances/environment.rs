@@ -10,6 +10,7 @@ use scp_model::{
         status::{Instance, Job},
     },
     database::Engine,
+    login_url::percent_encoded,
     region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
     site::Route,
 };
@@ -84,15 +85,7 @@ const fn label(engine: Engine) -> &'static str {
 fn url(engine: Engine, binding: &Binding) -> String {
     let Binding { user, password, schema, scheme, .. } = binding;
     let scheme = scheme.as_deref().unwrap_or(label(engine));
-    format!("{scheme}://{user}:{}@{HOST}:{}/{schema}", escaped(password), engine.port())
-}
-
-/// Percent-encodes `text` (RFC 3986).
-fn escaped(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
+    format!("{scheme}://{user}:{}@{HOST}:{}/{schema}", percent_encoded(password), engine.port())
 }
 
 fn service(state: &State, engine: Engine, binding: &Binding) -> Value {
@@ -109,7 +102,7 @@ fn service(state: &State, engine: Engine, binding: &Binding) -> Value {
         "volume_mounts": [],
         "credentials": {
             "uri": url(engine, binding),
-            "jdbcUrl": format!("jdbc:{label}://{HOST}:{port}/{schema}?user={user}&password={}", escaped(password)),
+            "jdbcUrl": format!("jdbc:{label}://{HOST}:{port}/{schema}?user={user}&password={}", percent_encoded(password)),
             "hostname": HOST,
             "host": HOST,
             "port": port,

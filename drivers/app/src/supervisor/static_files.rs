@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{HeaderMap, Method, Response, StatusCode, body::Frame, header};
+use percent_encoding::percent_decode_str;
 use rustix::{
     process::{Gid, Uid},
     thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
@@ -126,12 +127,7 @@ impl StaticFiles {
 
 /// Decodes a relative path to its normal form, or returns `None` if it contains `..`.
 pub(super) fn file_name(encoded: &str) -> Option<PathBuf> {
-    let mut pieces = encoded.split('%');
-    let mut bytes = pieces.next()?.as_bytes().to_vec();
-    for piece in pieces {
-        bytes.push(u8::from_str_radix(piece.get(..2)?, 16).ok()?);
-        bytes.extend(piece.get(2..)?.as_bytes());
-    }
+    let mut bytes: Vec<u8> = percent_decode_str(encoded).collect();
     if bytes.ends_with(b"/") {
         bytes.extend(b"index.html");
     }

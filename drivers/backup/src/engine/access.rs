@@ -18,6 +18,7 @@ use scp_host::{
 use scp_model::{
     Digest,
     backup_target::{TargetCredentials, TargetLocation},
+    login_url::percent_encoded,
 };
 use tokio::{process::Command, sync::Mutex};
 
@@ -82,7 +83,7 @@ impl Access {
                 Backend::Sftp(Sftp::new(user, host, *port, path, host_keys, credentials)?)
             }
             TargetLocation::S3 { endpoint, region, bucket, prefix, authority } => {
-                let path = percent_encode(format!("{bucket}/{prefix}").trim_end_matches('/'));
+                let path = encode_path(format!("{bucket}/{prefix}").trim_end_matches('/'));
                 Backend::S3 {
                     url: format!("{}/{path}", endpoint.trim_end_matches('/')),
                     variables: s3_variables(region, credentials)?,
@@ -151,12 +152,8 @@ fn s3_variables(region: &str, credentials: &TargetCredentials) -> Result<[(&'sta
     }
 }
 
-fn percent_encode(path: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    path.bytes().map(encode).collect()
+fn encode_path(path: &str) -> String {
+    path.split('/').map(percent_encoded).collect::<Vec<_>>().join("/")
 }
 
 /// An in-memory file (memfd) that processes of the root user can read and execute until this value is dropped.

@@ -1,12 +1,15 @@
 //! The flags with which systemd starts `scpd`, and the command that changes some of them.
 
+use scp_client::shell::quoted;
+
 pub const FILE: &str = "/etc/default/scpd";
 
 /// Returns the command that restarts `scpd` with these options. It preserves the other flags, because without
 /// its `--data-dir` the daemon would not find the city's data.
 pub fn restart_with(options: &[(&str, &str)]) -> String {
     let flags = changed(&std::fs::read_to_string(FILE).unwrap_or_default(), options);
-    format!("echo 'SCPD_FLAGS={}' > {FILE} && systemctl restart scpd", flags.replace('\'', r"'\''"))
+    let line = quoted(&format!("SCPD_FLAGS={flags}"));
+    format!("echo {line} > {FILE} && systemctl restart scpd")
 }
 
 fn changed(file: &str, options: &[(&str, &str)]) -> String {

@@ -5,7 +5,8 @@ use std::io::{IsTerminal, Write};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, presets};
 pub use scp_client::health::{count, duration_ms};
-pub use scp_workflow::text::{bytes, clean, mib, quoted};
+pub use scp_client::shell::quoted;
+pub use scp_workflow::text::{bytes, clean, mib};
 use serde::Serialize;
 
 use crate::{

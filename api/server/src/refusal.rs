@@ -1,6 +1,7 @@
 //! Formats state machine rejections for the caller: names instead of ids, and a remedy that works when pasted.
 //! The message names nothing that the caller may not see.
 
+use scp_client::shell::quoted;
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
     app::App,
@@ -269,14 +270,6 @@ fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Pro
             problem.remedy(format!("Unbind it first: scpctl app unbind {} {name} --wait", app.name))
         }
         None => problem,
-    }
-}
-
-/// Quotes `path` as one shell argument.
-fn quoted(path: &str) -> String {
-    match path.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
-        true => path.to_owned(),
-        false => format!("'{}'", path.replace('\'', r"'\''")),
     }
 }
 

@@ -16,14 +16,6 @@ pub fn clean(text: &str) -> String {
     out
 }
 
-/// Quotes a word for a shell, if necessary.
-pub fn quoted(word: &str) -> String {
-    match !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 /// Formats a size in MiB as `512 MiB`, `2 GiB` or `1.5 TiB`.
 pub fn mib(amount: u64) -> String {
     bytes(amount.saturating_mul(1 << 20))

@@ -134,7 +134,7 @@ fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
 
 /// Quotes a word for a shell, and escapes ssh's own `%`.
 fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''").replace('%', "%%"))
+    scp_client::shell::quoted(word).replace('%', "%%")
 }
 
 /// Relays bytes in both directions until one side ends.
@@ -169,8 +169,8 @@ mod tests {
 
     #[test]
     fn a_word_stays_one_word_in_the_shell_that_ssh_starts() {
-        assert_eq!(quoted("/usr/bin/scpctl"), "'/usr/bin/scpctl'");
-        assert_eq!(quoted("it's; rm %h"), r"'it'\''s; rm %%h'");
+        assert_eq!(quoted("/usr/bin/scpctl"), "/usr/bin/scpctl");
+        assert_eq!(quoted("it's; rm %h"), r#""it's; rm %%h""#);
     }
 
     #[test]

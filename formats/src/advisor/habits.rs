@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
+use scp_client::shell::quoted;
 use scp_model::Name;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
 use crate::{
     CronJob, Settings,
     detect::{
-        index::{depth, pattern, quoted},
+        index::{depth, pattern},
         source::{Source, Syntax, before},
     },
     path,

@@ -5,11 +5,11 @@ mod local_database;
 
 use std::path::{Path, PathBuf};
 
+use scp_client::shell::quoted;
 use scp_model::{app::DATABASE_MEMORY_MIB, database::Engine};
 
 use self::local_database::LOGIN_FILE;
 use super::report::{Analysis, DatabaseNeed, MigrationPath};
-use crate::detect::index::quoted;
 
 const HEAD: &str =
     "#!/bin/bash\n# Written by the advisor. Read it first; you can run it again after an error.\n";

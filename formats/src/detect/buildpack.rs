@@ -1,12 +1,10 @@
 //! The configuration files of Cloud Foundry's and Heroku's buildpacks. Each is obeyed, or named in a warning.
 
+use scp_client::shell::quoted;
 use scp_model::app::Runtime;
 use serde_json::Value;
 
-use super::{
-    Detection, Topic, has_command,
-    index::{Index, quoted},
-};
+use super::{Detection, Topic, has_command, index::Index};
 use crate::{Error, Result, Settings, advisor::PHP_EXTENSIONS, path};
 
 const STATICFILE: &str = "Staticfile";

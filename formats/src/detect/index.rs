@@ -114,11 +114,3 @@ pub(crate) fn pattern(text: &str) -> Regex {
     Regex::new(&text.replace(r"\b", r"(?-u:\b)").replace(r"\w", "[0-9A-Za-z_]"))
         .expect("the pattern is valid")
 }
-
-/// Quotes `word` as one argument for `sh`.
-pub(crate) fn quoted(word: &str) -> String {
-    match word.chars().all(|c| c.is_ascii_alphanumeric() || "._/:-".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}

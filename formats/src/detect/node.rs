@@ -1,11 +1,12 @@
 //! Detects Node.js, and distinguishes a server from tools that only build another project's assets.
 
+use scp_client::shell::quoted;
 use scp_model::app::Runtime;
 use serde_json::Value;
 
 use super::{
     Detection, Topic, has_command,
-    index::{Index, quoted},
+    index::Index,
     runtime::{self, Candidate, Strength},
     shared::{self, Written},
 };

@@ -5,11 +5,12 @@ mod django;
 use std::sync::LazyLock;
 
 use regex::Regex;
+use scp_client::shell::quoted;
 use scp_model::app::Runtime;
 
 use super::{
     Detection, Topic, has_command,
-    index::{Index, depth, pattern, quoted},
+    index::{Index, depth, pattern},
     runtime::{Candidate, Strength},
     shared::{self, Written},
 };

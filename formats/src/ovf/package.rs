@@ -9,12 +9,11 @@ use std::{
 };
 
 use percent_encoding::percent_decode_str;
-use scp_client::{client::FilePart, v1::ExportedFile};
+use scp_client::{client::FilePart, shell::quoted, v1::ExportedFile};
 use scp_model::image::IMAGE_BYTES_MAX;
 use tempfile::NamedTempFile;
 
 use super::{Error, ErrorKind, composed, decomposed, descriptor, error::Result, manifest, vmdk};
-use crate::detect::index::quoted;
 
 /// Maximum size of a descriptor or manifest. Descriptors with licences in many languages have a few hundred
 /// KiB.

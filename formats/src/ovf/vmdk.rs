@@ -2,12 +2,13 @@
 //!
 //! Servers refuse descriptors, so `scpctl` uploads the extents as one raw disk.
 
+use scp_client::shell::quoted;
+
 use super::{
     Error,
     error::Result,
     package::{Folder, Member},
 };
-use crate::detect::index::quoted;
 
 const MARK: &[u8] = b"# Disk DescriptorFile";
 const SECTOR_BYTES: u64 = 512;

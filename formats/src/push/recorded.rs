@@ -6,13 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use scp_client::v1;
+use scp_client::{shell::quoted, v1};
 use scp_model::app::Program;
 
-use crate::{
-    Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, detect::index::quoted,
-    ignored::RECORD_KEY,
-};
+use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, ignored::RECORD_KEY};
 
 /// The settings that `--reset` takes.
 pub const RESETTABLE: [&str; 16] = [

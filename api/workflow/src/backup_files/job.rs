@@ -14,7 +14,10 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
-use scp_client::v1::{FileRecord, SavedFile, SavedFileKind, SavedPath};
+use scp_client::{
+    shell::quoted,
+    v1::{FileRecord, SavedFile, SavedFileKind, SavedPath},
+};
 use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -25,7 +28,7 @@ use super::{
     tools::Tools,
     tree::{Node, Tree},
 };
-use crate::{Error, Result, job::sandboxed::SOCKET, text::quoted};
+use crate::{Error, Result, job::sandboxed::SOCKET};
 
 /// The argument that starts `scpd` as this job.
 pub const COMMAND: &str = "backup-files-job";

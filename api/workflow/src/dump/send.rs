@@ -8,6 +8,7 @@ use std::{
     sync::mpsc,
 };
 
+use scp_client::shell::quoted;
 use scp_package::dump::{self, DumpError, Engine, Options, Report};
 
 use super::{
@@ -15,10 +16,7 @@ use super::{
     programs::{self, Target},
     roles,
 };
-use crate::{
-    Error, Result,
-    text::{count, quoted},
-};
+use crate::{Error, Result, text::count};
 
 /// Marker lines that the database client is made to print, so that its output shows how far the import got.
 const STARTED: &str = "scp-import-started";

@@ -156,11 +156,10 @@ async fn deploy(site: &Site<'_>, war: &str) -> io::Result<String> {
     let (uses_javax, context) = (uses_javax(site, war, shared.clone()).await?, context_name(site));
     if !shared.is_empty() && (uses_javax || war != ".") {
         site.files.platform.write("expand-war", include_str!("tomcat/expand-war.sh"), 0o755)?;
-        let quote = |text: String| format!(" '{}'", text.replace('\'', r"'\''"));
-        let arguments = [war.to_owned(), context, uses_javax.to_string()].into_iter();
-        let arguments: String =
-            arguments.chain(shared.iter().map(|dir| dir.display().to_string())).map(quote).collect();
-        return Ok(format!("{PLATFORM_DIR}/expand-war{arguments} && "));
+        let mut arguments = vec![war.to_owned(), context, uses_javax.to_string()];
+        arguments.extend(shared.iter().map(|dir| dir.display().to_string()));
+        let arguments = shlex::try_join(arguments.iter().map(String::as_str)).map_err(io::Error::other)?;
+        return Ok(format!("{PLATFORM_DIR}/expand-war {arguments} && "));
     }
     // Tomcat converts what is in this directory from `javax` to `jakarta` when it starts.
     let dir = if uses_javax { "webapps-javaee" } else { "webapps" };

@@ -68,11 +68,8 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
     platform.write("ca-certificates.crt", bundle, 0o644)?;
     // msmtp uses this sender for a mail without a From header.
     let sender = city.mail.map_or_else(|| format!("{}@localhost", order.name), |relay| relay.sender);
-    platform.write(
-        "bin/sendmail",
-        include_str!("sendmail.sh").replace("SENDER", &sender.replace('\'', r"'\''")),
-        0o755,
-    )
+    let sender = shlex::try_quote(&sender).map_err(io::Error::other)?;
+    platform.write("bin/sendmail", include_str!("sendmail.sh").replace("SENDER", &sender), 0o755)
 }
 
 /// Builds a key store in JKS format, with the customary password. `keytool` would take a second for each

@@ -6,10 +6,7 @@ use scp_model::{
 };
 
 use super::local_database::{self, LOGIN_FILE};
-use crate::{
-    advisor::{Analysis, MigrationPath, Severity},
-    detect::index::quoted,
-};
+use crate::advisor::{Analysis, MigrationPath, Severity};
 
 const HOME: &str = "/srv/app";
 const INSTALL_HEAD: &str = "#!/bin/bash
@@ -91,6 +88,14 @@ fn start_services(analysis: &Analysis) -> String {
         _ => None,
     };
     packages(analysis).into_iter().filter_map(service).collect()
+}
+
+/// Quotes a word with apostrophes only. systemd and cron read these files too, and would misread shlex's mixed quotes.
+fn quoted(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_alphanumeric() || "._/:-".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Wraps a command to run as the web server's user, with the application's variables.

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use regex::Regex;
+use scp_client::shell::quoted;
 
 use super::gunicorn;
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     config::{self, line_at},
     detect::{
         Detection, Topic,
-        index::{Index, depth, pattern, quoted},
+        index::{Index, depth, pattern},
         shared::Written,
         source::{Source, Syntax},
     },

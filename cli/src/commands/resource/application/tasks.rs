@@ -331,6 +331,6 @@ mod tests {
     fn arguments_reach_the_program_as_they_were_given() {
         let of = |words: &[&str]| script(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
         assert_eq!(of(&["ls | wc -l"]), "ls | wc -l");
-        assert_eq!(of(&["php", "-r", "echo 'a';", ""]), r"php -r 'echo '\''a'\'';' ''");
+        assert_eq!(of(&["php", "-r", "echo 'a';", ""]), r#"php -r "echo 'a';" ''"#);
     }
 }

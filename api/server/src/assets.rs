@@ -32,14 +32,6 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; style-src 'self'";
 /// Content security policy of responses other than the console's, which may contain tenants' data.
 const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
-const MEDIA_TYPES: [(&str, &str); 6] = [
-    (".js", "text/javascript; charset=utf-8"),
-    (".css", "text/css; charset=utf-8"),
-    (".json", "application/json"),
-    (".svg", "image/svg+xml"),
-    (".png", "image/png"),
-    (".woff2", "font/woff2"),
-];
 
 impl Bundle {
     /// Routes that serve the console in setup mode, for a server that has not joined a city yet.
@@ -115,9 +107,9 @@ fn file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
             .remedy("Reload the page.")
             .into_response();
     };
-    let media = MEDIA_TYPES.iter().find(|(extension, _)| name.ends_with(extension));
+    let media = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
     let headers = [
-        (header::CONTENT_TYPE, media.map_or("application/octet-stream", |(_, media)| *media)),
+        (header::CONTENT_TYPE, media),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
         (header::VARY, "Accept-Encoding"),
     ];

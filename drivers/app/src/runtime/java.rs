@@ -7,7 +7,7 @@ use scp_model::app::{CODE_DIR, persistence::HOME_DIR};
 use super::{
     Launch, Site, WebServer,
     installed::{CATALINA, migration_tool},
-    media_types, private, shell,
+    private, shell,
 };
 use crate::{
     filesystem::PLATFORM_DIR,
@@ -91,13 +91,7 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
     for dir in ["conf", "lib", "logs", "temp", "work", "webapps", "webapps-javaee"] {
         own.make_dirs(format!("{BASE}/{dir}"))?;
     }
-    let mapping = |(extension, kind)| {
-        format!(
-            "  <mime-mapping><extension>{extension}</extension><mime-type>{kind}</mime-type></mime-mapping>\n"
-        )
-    };
-    let web = include_str!("tomcat/web.xml")
-        .replace("</web-app>", &(media_types::all().map(mapping).collect::<String>() + "</web-app>"));
+    let web = include_str!("tomcat/web.xml").replace("</web-app>", &(mime_mappings() + "</web-app>"));
     let serving = site.spec.order.program.serving.clone().unwrap_or_default();
     own.write(format!("{BASE}/conf/Catalina/localhost/rewrite.config"), private::tomcat(&serving), 0o644)?;
     let files = [
@@ -144,6 +138,21 @@ async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
         "export CATALINA_BASE={HOME_DIR}/tomcat && mkdir -p $CATALINA_BASE/logs && cd $CATALINA_BASE && \
          for it in {links}; do [ -L ${{it##*/}} ] || ln -s $it .; done; "
     ))
+}
+
+/// The elements of `web.xml` that give each known extension its media type.
+fn mime_mappings() -> String {
+    let mut extensions = mime_guess::get_extensions("*", "*").unwrap_or_default().to_vec();
+    extensions.sort_unstable();
+    extensions.dedup();
+
+    let mapping = |extension: &str| {
+        let kind = mime_guess::from_ext(extension).first_or_octet_stream();
+        format!(
+            "  <mime-mapping><extension>{extension}</extension><mime-type>{kind}</mime-type></mime-mapping>\n"
+        )
+    };
+    extensions.into_iter().map(mapping).collect()
 }
 
 /// Puts the application where Tomcat finds it. Returns shell commands that have to run before Tomcat.

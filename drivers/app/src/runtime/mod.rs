@@ -4,7 +4,6 @@ mod apache;
 pub(crate) mod build;
 pub(crate) mod installed;
 mod java;
-pub(crate) mod media_types;
 mod php;
 pub(crate) mod private;
 

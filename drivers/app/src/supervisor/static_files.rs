@@ -30,7 +30,7 @@ use super::{
     guard::Guard,
 };
 use crate::{
-    runtime::{media_types, private::in_package},
+    runtime::private::in_package,
     tree::{Tree, relative},
 };
 
@@ -92,7 +92,6 @@ impl StaticFiles {
         let name = file_name(rest)?;
         let is_denied = self.serving.denies(in_package(dir), &name.to_string_lossy());
         let (path, root, owner) = (Path::new(dir).join(&name), self.root.clone(), self.owner.clone());
-        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
         let dir = dir.to_owned();
         let own_path = path.clone();
         let (file, metadata) =
@@ -100,8 +99,7 @@ impl StaticFiles {
         if is_denied || self.guard.denies_file(&path).await {
             return Some(empty(StatusCode::FORBIDDEN));
         }
-        let kind =
-            media_types::all().find(|(it, _)| extension == *it).map_or("application/octet-stream", |it| it.1);
+        let kind = mime_guess::from_path(&path).first_raw().unwrap_or("application/octet-stream");
         let (length, text) = (metadata.len(), |name| headers.get(name).and_then(|value| value.to_str().ok()));
         let tag = format!("\"{length:x}-{:x}-{:x}\"", metadata.mtime(), metadata.mtime_nsec());
         let mut response = Response::builder()

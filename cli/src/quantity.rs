@@ -1,11 +1,13 @@
 //! Parses sizes, durations and limits: `512MiB`, `2Gi`, `0,5G`, `90m`, `unlimited`.
 
-use scp_client::{input::text::plain, v1::QUOTA_MAX};
+use scp_client::{
+    input::{quantity, text::plain},
+    v1::QUOTA_MAX,
+};
 
 use crate::output::Out;
 
-/// Parses mebibytes from `512`, `512MiB`, `2Gi`, `1048576K`, `1.5TiB`. All units are binary, whatever they
-/// are called: nobody who types `2G` of memory means 1907 MiB.
+/// Parses a size of at least one mebibyte.
 pub fn mib(text: &str) -> Result<u64, String> {
     match size(text)? {
         0 => Err(format!("{text:?} is less than 1 MiB (no unit: MiB)")),
@@ -70,44 +72,12 @@ fn is_unlimited(text: &str) -> bool {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    let teach = || format!("{text:?} is not a size: write for example 512MiB, 2G or 1.5TiB (no unit: MiB)");
-    let typed = plain(text);
-    let number = typed.trim_end_matches(|c: char| c.is_alphabetic() || c == ' ');
-    if !number.starts_with(|c: char| c.is_ascii_digit()) || number.contains(['e', 'E', '_', ' ']) {
-        return Err(teach());
-    }
-    if let Some((whole, part)) = number.split_once([',', '.'])
-        && part.len() == 3
-        && part.bytes().all(|digit| digit.is_ascii_digit())
-        && !whole.trim_start_matches('0').is_empty()
-    {
-        // Reject a number such as `1,500`: depending on the country, the separator marks decimals or thousands.
-        let unit = &typed[number.len()..];
-        return Err(format!(
-            "{text:?} can be read in two ways: write {whole}{part}{unit} or {whole}.{part}0{unit}"
-        ));
-    }
-    let config = parse_size::Config::new().with_binary().with_default_factor(1 << 20);
-    let bytes = config.parse_size(typed.replace(',', ".")).map_err(|_| teach())?;
-    Ok(bytes >> 20)
+    quantity::size_mib(text).map_err(|error| error.to_string())
 }
 
-/// Parses seconds from `90`, `90s`, `15m`, `24h` or `7d`.
 pub fn seconds(text: &str) -> Result<u64, String> {
-    let teach = || format!("{text:?} is not a duration: write for example 90s, 15m, 24h or 7d");
-    let typed = plain(text).to_lowercase();
-    let at = typed.find(|c: char| !c.is_ascii_digit()).unwrap_or(typed.len());
-    let (number, unit) = typed.split_at(at);
-    let scale = match unit.trim() {
-        "" | "s" | "sec" | "seconds" => 1,
-        "m" | "min" | "minutes" => 60,
-        "h" | "hours" => 3600,
-        "d" | "days" => 86_400,
-        "w" | "weeks" => 7 * 86_400,
-        _ => return Err(teach()),
-    };
-    let number: u64 = number.parse().map_err(|_| teach())?;
-    number.checked_mul(scale).filter(|seconds| *seconds > 0).ok_or_else(teach)
+    quantity::seconds(text)
+        .ok_or_else(|| format!("{text:?} is not a duration: write for example 90s, 15m, 24h or 7d"))
 }
 
 /// Parses a timeout in seconds, which is at most a day.
@@ -212,6 +182,7 @@ mod tests {
             ("24H", 86_400),
             ("7d", 604_800),
             ("1w", 604_800),
+            ("1h30m", 5400),
         ] {
             assert_eq!(seconds(text), Ok(expected), "{text}");
         }

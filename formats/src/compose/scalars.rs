@@ -1,5 +1,7 @@
 //! Compose's notations for images, durations, sizes and commands.
 
+use scp_client::input::quantity;
+
 /// Expands an image name to a full reference: `redis` becomes `library/redis:latest`, in skopeo's default
 /// registry. The result may have both a tag and a digest.
 pub(super) fn image(text: &str) -> Option<String> {
@@ -26,31 +28,18 @@ pub(super) fn split_tag(image: &str) -> (&str, &str) {
     named.rsplit_once(':').filter(|it| !it.1.contains('/')).unwrap_or((named, ""))
 }
 
-fn is_numeric(c: char) -> bool {
-    c.is_ascii_digit() || c == '.'
-}
-
 /// Parses a duration such as `1m30s`.
-pub(super) fn duration_ms(mut text: &str) -> Option<u32> {
-    const UNITS: [(&str, f64); 7] =
-        [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6), ("d", 8.64e7)];
-    let mut total = 0.0_f64;
-    while !matches!(text, "" | "0") {
-        let (number, rest) = text.split_at(text.find(|c| !is_numeric(c))?);
-        let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
-        total += number.parse::<f64>().ok()? * UNITS.iter().find(|it| it.0 == unit)?.1;
-        text = rest;
+pub(super) fn duration_ms(text: &str) -> Option<u32> {
+    if matches!(text, "" | "0") {
+        return Some(0);
     }
-    Some(total.round() as u32)
+    Some(u32::try_from(quantity::duration(text)?.as_millis()).unwrap_or(u32::MAX))
 }
 
 /// Parses `1.5g`, `512MB` or a number of bytes. All units are binary.
 pub(super) fn size_mib(text: &str) -> Option<u64> {
-    let text = text.to_lowercase();
-    let (number, unit) = text.split_at(text.find(|c| !is_numeric(c)).unwrap_or(text.len()));
-    let unit = unit.trim().trim_end_matches(['i', 'b']);
-    let power = ["", "k", "m", "g", "t"].iter().position(|it| *it == unit)?;
-    Some((number.parse::<f64>().ok()? * 1024_f64.powi(power as i32 - 2)).ceil() as u64)
+    let bytes = parse_size::Config::new().with_binary().parse_size(text).ok()?;
+    Some(bytes.div_ceil(1 << 20))
 }
 
 /// The arguments of a command, and the shell operator at which Compose stops reading. `None` if a quotation

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_client::input::quantity::{self, SizeError};
 use scp_model::{
     Name,
     app::{
@@ -22,18 +23,11 @@ pub(super) fn name(text: &str) -> Checked<Name> {
     Name::new(text.trim()).map_err(|error| format!("{text:?} is not a valid name: {error}"))
 }
 
-/// Parses a size. Units are binary whatever they are called, as in `scpctl`'s flags. The default unit is MiB.
 pub(super) fn size_mib(text: &str) -> Checked<u64> {
-    let typed: String = text.chars().filter(|c| !c.is_whitespace()).collect();
-    let number = typed.trim_end_matches(char::is_alphabetic);
-    // Refuse a number like 1.024, because the separator marks thousands in some countries and decimals in
-    // others.
-    let is_ambiguous =
-        number.split_once([',', '.']).is_some_and(|(whole, part)| part.len() == 3 && whole != "0");
-    let config = parse_size::Config::new().with_binary().with_default_factor(1 << 20);
-    match config.parse_size(typed.replace(',', ".")) {
-        Ok(bytes) if bytes >> 20 > 0 && !is_ambiguous => Ok(bytes >> 20),
-        _ => Err(format!(
+    match quantity::size_mib(text) {
+        Ok(mib @ 1..) => Ok(mib),
+        Err(error @ SizeError::Ambiguous { .. }) => Err(error.to_string()),
+        Ok(0) | Err(SizeError::Invalid(_)) => Err(format!(
             "{text:?} is not a size of at least 1 MiB: write for example \"512MiB\" or \"1.5GiB\""
         )),
     }
@@ -48,10 +42,7 @@ pub(super) fn positive(text: &str) -> Checked<u32> {
 }
 
 pub(super) fn seconds(text: &str) -> Checked<u32> {
-    let text = text.trim();
-    let (number, scale) =
-        text.strip_suffix('m').map_or((text.trim_end_matches('s'), 1), |number| (number, 60));
-    let seconds = positive(number).ok().and_then(|number| number.checked_mul(scale));
+    let seconds = quantity::seconds(text).and_then(|seconds| u32::try_from(seconds).ok());
     seconds.ok_or_else(|| format!("{text:?} is not a duration: write for example 90, \"90s\" or \"3m\""))
 }
 

@@ -68,7 +68,7 @@ fn toml_is_normalised_or_refused_with_its_line() {
         ("instances = { min = 3, max = 2 }", "above the maximum"),
         ("\nname =\u{a0}'a'", "Line 2 has a non-breaking"),
         ("instances = -1", "not a whole number"),
-        ("memory = '1.024G'", "not a size"),
+        ("memory = '1.024G'", "two ways & 1024G & 1.0240G"),
         ("runtime = 'cobol'", "not a runtime"),
         ("command = false", "expected a command"),
         ("shared = [\n'a',\n'../b']", "line 3 & leaves the package"),

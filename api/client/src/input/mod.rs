@@ -11,6 +11,7 @@
 
 pub mod address;
 pub mod alert;
+pub mod quantity;
 pub mod recovery_code;
 pub mod ssh_key;
 pub mod text;

@@ -18,6 +18,8 @@ use tokio::{
 use super::CONNECT_TIMEOUT;
 
 const HEAD_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of headers in a request, as in hyper.
+const HEADERS_MAX: usize = 100;
 /// Timeout for a response's headers. It is long because a proxy may scan a download for viruses before it
 /// responds.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
@@ -98,27 +100,35 @@ pub struct Request {
 impl Request {
     pub async fn read(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Self> {
         let head = timeout(HEAD_TIMEOUT, read_head(client)).await??;
-        if let Some(request) = Self::parse(&String::from_utf8_lossy(&head)) {
+        if let Some(request) = Self::parse(&head) {
             return Ok(request);
         }
         refuse(client, 400, "only CONNECT, and GET or HEAD of an http:// URL, are forwarded").await?;
         Err(io::ErrorKind::InvalidData.into())
     }
 
-    fn parse(head: &str) -> Option<Self> {
-        let mut lines = head.split("\r\n");
-        let mut words = lines.next()?.split(' ');
-        let (method, target) = (words.next()?, words.next()?);
+    fn parse(head: &[u8]) -> Option<Self> {
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(head).ok()?.is_partial() {
+            return None;
+        }
+
+        let method = request.method?;
+        let target = request.path?;
         let url = match method {
             "CONNECT" => Url::parse(&format!("http://{target}")).ok()?,
             "GET" | "HEAD" if target.starts_with("http://") => Url::parse(target).ok()?,
             _ => return None,
         };
+
         let is_plain = |host: &&str| host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_[:]".contains(c));
-        let is_forwarded = |line: &&str| {
-            !line.contains(char::is_control)
-                && FORWARDED.iter().any(|it| line.to_ascii_lowercase().starts_with(it))
-        };
+        let is_forwarded =
+            |line: &String| FORWARDED.iter().any(|prefix| line.to_ascii_lowercase().starts_with(prefix));
+        let lines = request
+            .headers
+            .iter()
+            .map(|header| format!("{}: {}\r\n", header.name, String::from_utf8_lossy(header.value)));
         Some(Self {
             host: url.host_str().filter(is_plain)?.to_owned(),
             port: url.port_or_known_default()?,
@@ -126,7 +136,7 @@ impl Request {
             path: url
                 .query()
                 .map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())),
-            headers: lines.filter(is_forwarded).flat_map(|line| [line, "\r\n"]).collect(),
+            headers: lines.filter(is_forwarded).collect(),
         })
     }
 
@@ -245,6 +255,7 @@ mod tests {
             ("GET http://mirror.test/missing", " 503 "),
             ("CONNECT missing.mirror.test:443", "cannot reach missing.mirror.test:443"),
             ("TRACE http://mirror.test/", " 400 "),
+            ("GET http://mirror.test/a b", " 400 "),
             ("GET http://mirror.test@other.test/", " 403 "),
         ] {
             let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, forwarder.port)).await.unwrap();

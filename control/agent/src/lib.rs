@@ -94,6 +94,8 @@ pub struct Agent {
     memory: memory::Memory,
     /// The server is stopping its guests and applications, so the agent only maintains their storage.
     pub is_shutting_down: bool,
+    /// The server's accelerator, and with it the CPU model of its guests, was unknown at the last observation.
+    pub is_probing_kvm: bool,
 }
 
 /// How current the node's copy of the state is.
@@ -143,7 +145,13 @@ pub enum FailureClass {
 
 impl Agent {
     pub fn new(me: NodeId) -> Self {
-        Self { me, world: world::World::default(), memory: memory::Memory::new(me), is_shutting_down: false }
+        Self {
+            me,
+            world: world::World::default(),
+            memory: memory::Memory::new(me),
+            is_shutting_down: false,
+            is_probing_kvm: false,
+        }
     }
 
     /// Records that a full observation starts. Events and ops that update a unit until it ends take precedence over it.
@@ -223,8 +231,14 @@ impl Agent {
             return Plan::default();
         }
         self.memory.follow_clock(now);
-        let place =
-            round::NodeView { me: self.me, state, standing, now, is_shutting_down: self.is_shutting_down };
+        let place = round::NodeView {
+            me: self.me,
+            state,
+            standing,
+            now,
+            is_shutting_down: self.is_shutting_down,
+            is_probing_kvm: self.is_probing_kvm,
+        };
         let plan = round::Round::plan(&place, &self.world, &mut self.memory);
         self.world.forget_removals(|unit| state.evictions.contains_key(&(self.me, unit)));
         self.world.forget_migrations(|vm| state.migration_of(vm).map(|migration| migration.epoch));

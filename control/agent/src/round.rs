@@ -67,6 +67,7 @@ pub(crate) struct Round<'a> {
     /// Whether this node may start or reconfigure replicas, heads, database members and instances: it is up,
     /// and has caught up with the Raft log. Pending removals do not prevent that.
     pub(crate) may_serve: bool,
+    pub(crate) is_probing_kvm: bool,
     /// Images that VMs and volumes here wait for.
     pub(crate) images_needed: BTreeSet<ImageId>,
     /// Units with leftovers on this node that must be removed first.
@@ -84,6 +85,7 @@ pub(crate) struct NodeView<'a> {
     pub(crate) state: &'a State,
     pub(crate) standing: Standing,
     pub(crate) is_shutting_down: bool,
+    pub(crate) is_probing_kvm: bool,
     pub(crate) now: Timestamp,
 }
 
@@ -98,6 +100,7 @@ impl<'a> Round<'a> {
             caught_up: place.standing == Standing::CaughtUp,
             hold: None,
             may_serve: false,
+            is_probing_kvm: place.is_probing_kvm,
             images_needed: BTreeSet::new(),
             removing: BTreeSet::new(),
             wanted: BTreeSet::new(),

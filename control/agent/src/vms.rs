@@ -158,6 +158,9 @@ impl<'a> Round<'a> {
         if let Some(waits_for) = self.unready_volume(here.vm.id).filter(|_| !is_urgent) {
             return Some(waits_for);
         }
+        if self.is_probing_kvm {
+            return Some("waits until its server has tested KVM".into());
+        }
         self.ask(Op::EnsureVm(Box::new(vm::order(here.vm, here.epoch, parts))));
         None
     }

@@ -14,6 +14,7 @@
 //! restart                                 the process restarts, and observes
 //! power-cut                               the server restarts
 //! behind | caught-up                      whether the local state is up to date
+//! probing | probed                        whether the server still tests KVM
 //! upgrade                                 the city rises to the third level
 //! wait 1000                               milliseconds pass
 //! plan                                    prints ops and reports; reports reach the state
@@ -110,6 +111,8 @@ impl Story {
             }
             ["behind"] => self.behind = Some(self.town.state.clone()),
             ["upgrade"] => [2, 3].into_iter().for_each(|protocol| self.town.rise_to(protocol)),
+            ["probing"] => self.agent.is_probing_kvm = true,
+            ["probed"] => self.agent.is_probing_kvm = false,
             ["caught-up"] => self.behind = None,
             ["restart"] => self.restart(),
             ["power-cut"] => {

@@ -70,7 +70,9 @@ impl ServerMonitor {
         problems.extend(self.redundancy.latest(REDUNDANCY_INTERVAL, hardware::degraded));
         problems.extend(self.smart.latest(SMART_INTERVAL, hardware::failing_disks));
         problems.extend(self.server.networks.iter().flat_map(|networks| networks.problems()));
-        if self.accelerator == Accelerator::Auto && *self.server.compute.borrow() == Compute::Tcg {
+        let is_probed =
+            self.accelerator == Accelerator::Auto && !self.server.engines.hypervisor.is_probing_kvm();
+        if is_probed && *self.server.compute.borrow() == Compute::Tcg {
             problems.push(ServerProblem::Emulation);
         }
         problems

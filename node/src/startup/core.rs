@@ -177,8 +177,14 @@ impl Core {
             watchlist,
             roster,
         };
-        let (driver, fresh_here, stage) = (ports.engines.driver, self.fresh.clone(), self.power.stage());
-        let agent_loop = AgentLoop { proposer: proposer.clone(), driver, fresh: fresh_here, failing, stage };
+        let agent_loop = AgentLoop {
+            proposer: proposer.clone(),
+            driver: ports.engines.driver,
+            hypervisor: ports.engines.hypervisor,
+            fresh: self.fresh.clone(),
+            failing,
+            stage: self.power.stage(),
+        };
         let (raft, issuer) = (proposer.raft.clone(), ports.issuer);
         self.spawn(follow.run(stop.clone()));
         self.spawn(facts.run(stop.clone()));

@@ -13,7 +13,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use scp_agent::{Agent, Failure, FailureClass, Standing};
-use scp_drivers::{Driver, DriverError};
+use scp_drivers::{Driver, DriverError, Hypervisor};
 use scp_model::{
     Actor, Command, Fact, Op, Report, Timestamp,
     fact::ReportBatch,
@@ -32,6 +32,8 @@ use crate::{freshness, proposer::Proposer, shutdown::Stage};
 /// Interval at which all workloads are observed again even without events, so that a lost event causes at
 /// most this delay.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while KVM is probed, because VMs wait for the first observation after the probe.
+const OBSERVE_INTERVAL_WHILE_PROBING: Duration = Duration::from_secs(2);
 
 /// The result of a task that ran concurrently with the loop.
 enum Done {
@@ -47,6 +49,7 @@ type GuestWaits = BTreeMap<OpSubject, oneshot::Sender<()>>;
 pub struct AgentLoop {
     pub proposer: Proposer,
     pub driver: Arc<dyn Driver>,
+    pub hypervisor: Arc<dyn Hypervisor>,
     /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,
     /// Receives the list of what keeps failing on this node.
@@ -64,8 +67,10 @@ impl AgentLoop {
         let mut running = JoinSet::new();
         let mut reporting = false;
         let mut observing = true;
+        // An observation that starts during the probe lacks the processor, without which a guest could not migrate.
+        let mut observes_during_probe = self.hypervisor.is_probing_kvm();
+        let mut observe_at = self.next_observation();
         self.observe(&mut agent, &mut running);
-        let mut observe_at = Instant::now() + OBSERVE_INTERVAL;
         let mut wake_at: Option<Timestamp> = None;
         let mut planned = self.proposer.published.state();
         let mut standing = self.standing();
@@ -85,14 +90,19 @@ impl AgentLoop {
                 Ok(()) = stage.changed() => waits.clear(),
                 Some(fact) = next_event(&mut events) => agent.noticed(fact),
                 () = tokio::time::sleep_until(observe_at), if !observing => {
+                    observes_during_probe = self.hypervisor.is_probing_kvm();
+                    observe_at = self.next_observation();
                     self.observe(&mut agent, &mut running);
                     observing = true;
-                    observe_at = Instant::now() + OBSERVE_INTERVAL;
                 }
                 () = self.until(wake_at) => {}
                 Some(done) = running.join_next() => match done {
                     Ok(Done::Op(op, outcome)) => self.finished(&mut agent, &op, outcome),
-                    Ok(Done::Observed(Ok(facts))) => { observing = false; agent.observed(facts); }
+                    Ok(Done::Observed(Ok(facts))) => {
+                        observing = false;
+                        agent.is_probing_kvm = observes_during_probe;
+                        agent.observed(facts);
+                    }
                     Ok(Done::Observed(Err(error))) => {
                         observing = false;
                         observe_at = Instant::now() + Duration::from_secs(1);
@@ -149,6 +159,11 @@ impl AgentLoop {
             Some(at) => tokio::time::sleep(Duration::from_millis(at.since_ms(self.now()).max(1))).await,
             None => std::future::pending().await,
         }
+    }
+
+    fn next_observation(&self) -> Instant {
+        let is_probing = self.hypervisor.is_probing_kvm();
+        Instant::now() + if is_probing { OBSERVE_INTERVAL_WHILE_PROBING } else { OBSERVE_INTERVAL }
     }
 
     fn observe(&self, agent: &mut Agent, running: &mut JoinSet<Done>) {

@@ -1,4 +1,4 @@
-//! Polls for a hypervisor that was unavailable when the server started.
+//! Stands in for a hypervisor that was unavailable when the server started, or whose probe had not ended.
 //!
 //! ```text
 //!            every LOOK_AGAIN, and at each call if there are VMs
@@ -7,9 +7,12 @@
 //!   VMs:    every call fails as retryable; VM state is not reported
 //! ```
 //! When the hypervisor is found, the receiver that [`open`](super::open) returned gets the server's new capabilities.
+//!
+//! During a slow probe the server reports emulation, so that it gets applications, volumes and databases. No op reaches libvirt
+//! before the probe has ended.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -33,7 +36,9 @@ const EVENTS_MAX: usize = 256;
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// One attempt to open the hypervisor.
-pub(super) type Open = Box<dyn Fn() -> BoxFuture<'static, Result<Opened, String>> + Send + Sync>;
+pub(super) type Attempt = BoxFuture<'static, Result<Opened, String>>;
+/// Starts an attempt.
+pub(super) type Open = Box<dyn Fn() -> Attempt + Send + Sync>;
 
 /// Whether the server still has VM files from an earlier run of `scpd`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +53,7 @@ pub(super) struct Late {
     open: Open,
     held: Held,
     compute: watch::Sender<Compute>,
+    is_probing: watch::Sender<bool>,
     found: OnceCell<Arc<dyn Hypervisor>>,
     told: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
@@ -56,46 +62,81 @@ pub(super) struct Late {
 impl Late {
     /// Starts polling for the hypervisor. `reason` is why the first attempt to open it failed.
     pub(super) fn begin(open: Open, held: Held, reason: String) -> (Arc<Self>, watch::Receiver<Compute>) {
-        let (told, events) = mpsc::channel(EVENTS_MAX);
-        let (compute, follow) = watch::channel(Compute::None { reason });
-        let events = Mutex::new(Some(events));
-        let late = Arc::new(Self { open, held, compute, found: OnceCell::new(), told, events });
-        let looking = Arc::downgrade(&late);
+        let (late, compute) = Self::new(open, held, Compute::None { reason });
+        tokio::spawn(Self::poll(Arc::downgrade(&late)));
+        (late, compute)
+    }
+
+    /// Stands in on a server without VMs until the `first` attempt has ended, and starts polling if that fails.
+    pub(super) fn while_probing(open: Open, first: Attempt) -> (Arc<Self>, watch::Receiver<Compute>) {
+        let (late, compute) = Self::new(open, Held::NoVms, Compute::Tcg);
+        late.is_probing.send_replace(true);
+
+        let weak = Arc::downgrade(&late);
         tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(LOOK_AGAIN).await;
-                // Stop once the driver has been dropped: no hypervisor is needed any more.
-                let Some(late) = looking.upgrade() else { return };
-                match late.look().await {
-                    Ok(_) => return,
-                    Err(reason) => tracing::debug!(%reason, "there is no hypervisor yet"),
+            let opened = first.await;
+            if let Some(late) = weak.upgrade() {
+                match late.adopt(opened) {
+                    Ok(driver) => drop(late.found.set(driver)),
+                    Err(reason) => tracing::warn!(%reason, "this server runs no VMs"),
                 }
+                late.is_probing.send_replace(false);
             }
+            Self::poll(weak).await;
         });
-        (late, follow)
+        (late, compute)
+    }
+
+    fn new(open: Open, held: Held, compute: Compute) -> (Arc<Self>, watch::Receiver<Compute>) {
+        let (told, events) = mpsc::channel(EVENTS_MAX);
+        let (compute, follow) = watch::channel(compute);
+        let late = Self {
+            open,
+            held,
+            compute,
+            is_probing: watch::Sender::new(false),
+            found: OnceCell::new(),
+            told,
+            events: Mutex::new(Some(events)),
+        };
+        (Arc::new(late), follow)
+    }
+
+    async fn poll(late: Weak<Self>) {
+        loop {
+            tokio::time::sleep(LOOK_AGAIN).await;
+            // Stop once the driver has been dropped: no hypervisor is needed any more.
+            let Some(late) = late.upgrade() else { return };
+            match late.look().await {
+                Ok(_) => return,
+                Err(reason) => tracing::debug!(%reason, "there is no hypervisor yet"),
+            }
+        }
     }
 
     /// The hypervisor, or why there is none. Attempts do not overlap.
     async fn look(&self) -> Result<&Arc<dyn Hypervisor>, String> {
-        let attempt = async || {
-            let opened = (self.open)().await;
-            let (driver, compute) = opened.inspect_err(|reason| {
-                self.tell(Compute::None { reason: reason.clone() });
-            })?;
-            tracing::info!(?compute, "the hypervisor of this server is there now");
-            if let Some(mut events) = driver.events() {
-                let told = self.told.clone();
-                tokio::spawn(async move {
-                    while let Some(fact) = events.recv().await {
-                        // The event is only a hint, and is dropped if the queue is full.
-                        let _ = told.try_send(fact);
-                    }
-                });
-            }
-            self.tell(compute);
-            Ok(driver)
-        };
-        self.found.get_or_try_init(attempt).await
+        self.found.get_or_try_init(async || self.adopt((self.open)().await)).await
+    }
+
+    /// Publishes the result of an attempt, and forwards the events of its driver.
+    fn adopt(&self, opened: Result<Opened, String>) -> Result<Arc<dyn Hypervisor>, String> {
+        let (driver, compute) = opened.inspect_err(|reason| {
+            self.tell(Compute::None { reason: reason.clone() });
+        })?;
+        tracing::info!(?compute, "the hypervisor of this server is there now");
+
+        if let Some(mut events) = driver.events() {
+            let told = self.told.clone();
+            tokio::spawn(async move {
+                while let Some(fact) = events.recv().await {
+                    // The event is only a hint, and is dropped if the queue is full.
+                    let _ = told.try_send(fact);
+                }
+            });
+        }
+        self.tell(compute);
+        Ok(driver)
     }
 
     /// Publishes the capabilities, and wakes the watchers only if they have changed.
@@ -111,7 +152,7 @@ impl Late {
         match (self.found.get(), self.held) {
             (Some(found), _) => Ok(found.clone()),
             (None, Held::NoVms) => {
-                let reason = self.compute.borrow().why_not().unwrap_or_default().into();
+                let reason = self.compute.borrow().why_not().unwrap_or("KVM is still being tested").into();
                 Ok(Arc::new(Absent { reason }))
             }
             (None, Held::Vms) => {
@@ -125,6 +166,7 @@ impl Late {
 #[async_trait]
 impl Driver for Late {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        self.is_probing.subscribe().wait_for(|is_probing| !is_probing).await.expect("self has the sender");
         self.now().await?.carry_out(op).await
     }
 
@@ -162,6 +204,10 @@ impl Hypervisor for Late {
     async fn freeze(&self, vm: VmId) -> Option<crate::freeze::FrozenGuest> {
         self.now().await.ok()?.freeze(vm).await
     }
+
+    fn is_probing_kvm(&self) -> bool {
+        *self.is_probing.borrow()
+    }
 }
 
 #[cfg(all(test, feature = "fake"))]
@@ -173,6 +219,8 @@ mod tests {
     use super::*;
     use crate::fake::{Engine, Fake};
 
+    const PROBE_TIME: Duration = Duration::from_secs(50);
+
     /// A server on which libvirt can be installed.
     #[derive(Default)]
     struct Scene {
@@ -183,8 +231,21 @@ mod tests {
 
     impl Scene {
         fn begin(self: &Arc<Self>, held: Held) -> (Arc<Late>, watch::Receiver<Compute>) {
+            Late::begin(self.opener(), held, "not installed".into())
+        }
+
+        /// Starts with a probe that ends with `outcome` after `PROBE_TIME`.
+        fn probe(self: &Arc<Self>, outcome: Result<Opened, String>) -> (Arc<Late>, watch::Receiver<Compute>) {
+            let probe = async move {
+                tokio::time::sleep(PROBE_TIME).await;
+                outcome
+            };
+            Late::while_probing(self.opener(), Box::pin(probe))
+        }
+
+        fn opener(self: &Arc<Self>) -> Open {
             let scene = self.clone();
-            let open: Open = Box::new(move || {
+            Box::new(move || {
                 scene.attempts.fetch_add(1, Ordering::SeqCst);
                 let opened = match scene.installed.load(Ordering::SeqCst) {
                     true => {
@@ -194,8 +255,7 @@ mod tests {
                     false => Err("libvirtd does not answer".to_owned()),
                 };
                 Box::pin(std::future::ready(opened))
-            });
-            Late::begin(open, held, "not installed".into())
+            })
         }
 
         fn attempts(&self) -> u64 {
@@ -261,6 +321,39 @@ mod tests {
         late.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("it starts");
         scene.engine.crash(vm);
         assert!(events.recv().await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_works_during_a_slow_probe_and_its_vms_wait_for_the_result() {
+        let scene = Arc::new(Scene::default());
+        let driver: Arc<dyn Hypervisor> = Arc::new(Fake::new(&scene.engine, Arc::new(|| Timestamp(0))));
+        let started_at = tokio::time::Instant::now();
+        let (late, compute) = scene.probe(Ok((driver, Compute::Kvm)));
+
+        assert_eq!(late.observe().await, Ok(vec![]));
+        assert!(late.is_probing_kvm());
+        assert_eq!(*compute.borrow(), Compute::Tcg);
+
+        let order = crate::suite::minimal_vm(VmId::from_u128(1), Epoch(1), ImageId::from_u128(1));
+        late.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("it starts");
+        assert!(started_at.elapsed() >= PROBE_TIME);
+        assert!(!late.is_probing_kvm());
+        assert_eq!(*compute.borrow(), Compute::Kvm);
+        assert_eq!(scene.attempts(), 0, "no second probe runs beside the first");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_probe_that_fails_is_reported_and_repeated() {
+        let scene = Arc::new(Scene::default());
+        let (late, mut compute) = scene.probe(Err("QEMU runs no guest".into()));
+
+        compute.changed().await.expect("the probe ends");
+        assert_eq!(*compute.borrow_and_update(), none("QEMU runs no guest"));
+        assert!(!late.is_probing_kvm());
+
+        scene.installed.store(true, Ordering::SeqCst);
+        compute.changed().await.expect("it is looked for");
+        assert_eq!(*compute.borrow(), Compute::Tcg);
     }
 
     #[tokio::test(start_paused = true)]

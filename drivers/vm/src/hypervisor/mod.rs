@@ -7,8 +7,6 @@ use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-#[cfg(feature = "libvirt")]
-use futures::future::BoxFuture;
 use scp_model::{Fact, Op, VmId, node::Compute};
 use tokio::{
     net::UnixStream,
@@ -16,7 +14,7 @@ use tokio::{
 };
 
 #[cfg(feature = "libvirt")]
-use self::late::{Held, Late};
+use self::late::{Held, Late, Open};
 use crate::{
     Clock, Connections, Driver, DriverError,
     console::{ConsoleError, ConsoleStream},
@@ -44,6 +42,11 @@ pub trait Hypervisor: Driver {
     /// Freezes the guest's file systems. Returns `None` if no guest agent did so.
     async fn freeze(&self, _vm: VmId) -> Option<FrozenGuest> {
         None
+    }
+
+    /// Whether it is still unknown if VMs will run under KVM. Ops wait until that is known.
+    fn is_probing_kvm(&self) -> bool {
+        false
     }
 }
 
@@ -83,19 +86,56 @@ pub struct HypervisorConfig {
 /// URI of this server's libvirt.
 pub const LIBVIRT_URI: &str = "qemu:///system";
 
+/// How long a server's start waits for the probe. A working KVM takes about a tenth of that, and one that hangs almost a minute.
+#[cfg(feature = "libvirt")]
+const PROBE_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// The result of an attempt: a driver, and what the server can do with it.
+#[cfg(feature = "libvirt")]
 type Opened = (Arc<dyn Hypervisor>, Compute);
 
 /// Opens this server's hypervisor and reports its capability, now and whenever that changes. Never fails: a
 /// server without a hypervisor still joins, runs no VMs, reports why, and checks for one from time to time.
 ///
-/// A server that has files of VMs and whose libvirt does not respond is different: what runs there is
-/// unknown, not nothing. Its driver fails as retryable and connects as soon as it can.
+/// A slow probe continues in the background.
+///
+/// A server that has files of VMs is different: until its libvirt responds, what runs there is unknown, not nothing.
+/// It waits for the probe. If libvirt does not respond, its driver fails as retryable and connects as soon as it can.
+#[cfg(feature = "libvirt")]
 pub async fn open(config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Receiver<Compute>) {
-    match open_real(config.clone()).await {
+    let vms = std::fs::read_dir(config.dir.join("vms"));
+    let held = if vms.is_ok_and(|mut vms| vms.next().is_some()) { Held::Vms } else { Held::NoVms };
+    let open_again = opener(config.clone(), held);
+
+    let mut probe = Box::pin({
+        let config = config.clone();
+        async move { crate::probe::compute(&config).await }
+    });
+    let probed = match (tokio::time::timeout(PROBE_WAIT, &mut probe).await, held) {
+        (Ok(probed), _) => probed,
+        (Err(_), Held::Vms) => probe.await,
+        (Err(_), Held::NoVms) => {
+            tracing::info!("KVM is still being tested; VMs wait for the result");
+            let first = async move { connect(config, probe.await, held).await };
+            let (late, compute) = Late::while_probing(open_again, Box::pin(first));
+            return (late, compute);
+        }
+    };
+
+    match connect(config, probed, Held::NoVms).await {
         Ok((driver, compute)) => (driver, settled(compute)),
-        Err(reason) => without(config, reason),
+        Err(reason) => {
+            let (late, compute) = Late::begin(open_again, held, reason);
+            (late, compute)
+        }
     }
+}
+
+/// Reports that this build has no hypervisor.
+#[cfg(not(feature = "libvirt"))]
+pub async fn open(_config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Receiver<Compute>) {
+    let reason = "this scpd was built without libvirt: build it with the feature `libvirt`".to_owned();
+    (Arc::new(Absent { reason: reason.clone() }), settled(Compute::None { reason }))
 }
 
 /// A compute capability that never changes.
@@ -104,29 +144,24 @@ pub fn settled(compute: Compute) -> watch::Receiver<Compute> {
 }
 
 #[cfg(feature = "libvirt")]
-fn without(config: HypervisorConfig, reason: String) -> (Arc<dyn Hypervisor>, watch::Receiver<Compute>) {
-    let vms = std::fs::read_dir(config.dir.join("vms"));
-    let held = if vms.is_ok_and(|mut vms| vms.next().is_some()) { Held::Vms } else { Held::NoVms };
-    let open = move || -> BoxFuture<'static, _> { Box::pin(connect(config.clone(), held)) };
-    let (late, compute) = Late::begin(Box::new(open), held, reason);
-    (late, compute)
-}
-
-#[cfg(not(feature = "libvirt"))]
-fn without(_config: HypervisorConfig, reason: String) -> (Arc<dyn Hypervisor>, watch::Receiver<Compute>) {
-    (Arc::new(Absent { reason: reason.clone() }), settled(Compute::None { reason }))
-}
-
-#[cfg(feature = "libvirt")]
-async fn open_real(config: HypervisorConfig) -> Result<Opened, String> {
-    connect(config, Held::NoVms).await
+fn opener(config: HypervisorConfig, held: Held) -> Open {
+    Box::new(move || {
+        let config = config.clone();
+        Box::pin(async move {
+            let probed = crate::probe::compute(&config).await;
+            connect(config, probed, held).await
+        })
+    })
 }
 
 /// Connects to libvirt. Existing VMs are managed even if the server cannot run new ones; it then keeps
 /// reporting that reason until `scpd` restarts.
 #[cfg(feature = "libvirt")]
-async fn connect(config: HypervisorConfig, held: Held) -> Result<Opened, String> {
-    let probed = crate::probe::compute(&config).await;
+async fn connect(
+    config: HypervisorConfig,
+    probed: Result<Compute, String>,
+    held: Held,
+) -> Result<Opened, String> {
     let compute = match (&probed, held) {
         (Ok(compute), _) => compute.clone(),
         (Err(_), Held::Vms) => Compute::Tcg,
@@ -135,11 +170,6 @@ async fn connect(config: HypervisorConfig, held: Held) -> Result<Opened, String>
     let connected = crate::libvirt::Libvirt::connect(config, &compute).await;
     let driver = connected.map_err(|error| error.to_string())?;
     Ok((Arc::new(driver), probed.unwrap_or_else(|reason| Compute::None { reason })))
-}
-
-#[cfg(not(feature = "libvirt"))]
-async fn open_real(_config: HypervisorConfig) -> Result<Opened, String> {
-    Err("this scpd was built without libvirt: build it with the feature `libvirt`".into())
 }
 
 /// No hypervisor: refuses to run VMs and holds none.

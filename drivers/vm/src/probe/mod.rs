@@ -10,8 +10,9 @@
 //! else ────────────────────────────────────────▶ no VMs, and why
 //! ```
 //! A success is cached in `probe.json` for this kernel and QEMU. A failure of kvm is not: it is probed again at each start.
-//! A guest that runs out of time gets a second, longer try, unless kvm has failed here before: `scpd` waits for the probe, and
-//! both tries take almost all the time that an upgrade allows for a start. Configuration overrides the probe.
+//! A guest that runs out of time gets a second, longer try, unless kvm has failed here before: on a server with VMs, `scpd`
+//! waits for the probe, and both tries take almost all the time that an upgrade allows for a start.
+//! Configuration overrides the probe.
 //!
 //! This guest detects failures that a real-mode boot sector would miss. On the server where ordinary kernels
 //! hang, printing from real mode works under kvm (in 3.8 s; 0.16 s under tcg), `-cpu host` makes QEMU

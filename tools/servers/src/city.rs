@@ -15,8 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::{
-    Operator, Options, Run, Server, Servers, VmProcess, clock::POLL_EVERY, output_of, retry, run, wait_for,
-    wait_until,
+    Operator, Options, Run, Server, Servers, VmProcess, clock::POLL_EVERY, kvm, output_of, retry, run,
+    wait_for, wait_until,
 };
 
 /// Generous timeout for waits that take seconds on an idle machine.
@@ -164,6 +164,9 @@ impl City {
             let (server, mut command) = (self.server(name)?, self.command(name, &["scpd"])?);
             let flags = fs::read_to_string(server.disks().join(FLAGS)).unwrap_or_default();
             command.args(server.scpd_flags()).args(flags.split_whitespace());
+            if kvm::has_failed() && !flags.contains("--accelerator") {
+                command.args(["--accelerator", "tcg"]);
+            }
             // Remove a killed process's socket, which would be mistaken for the new one's.
             let _ = fs::remove_file(server.path(SOCKET)?);
             self.spawn(name, &mut command)?;

@@ -39,6 +39,7 @@ mod clock;
 mod command;
 mod daemons;
 mod disk;
+mod kvm;
 mod loopback;
 pub mod mirror;
 mod operator;

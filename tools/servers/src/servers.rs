@@ -105,6 +105,7 @@ impl Servers {
         for server in &mut self.servers {
             server.kill_everything()?;
             daemons::save_capabilities(server.disks());
+            crate::kvm::note_failure(server.disks());
         }
         self.run.end()?;
         match self.reaper.take() {

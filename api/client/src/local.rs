@@ -192,8 +192,7 @@ pub struct LocalJoined {
 /// The data that a server still has from its former city.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalLeft {
-    /// Leftover data. Release 0.2 does not report it.
-    #[serde(default)]
+    /// Leftover data.
     pub remnants: Vec<LocalRemnant>,
 }
 

@@ -4,7 +4,7 @@
 //! scpctl, console ─ upload, POST /v1/operations ─▶ runner ─▶ Request::run(Host) ─▶ /v1, as the user
 //!                                                                       └─▶ job: psql in a sandbox
 //! ```
-//! A workflow's [`Host`] is the runner of an operation. Where a city cannot run the operation, as during an upgrade from 0.3,
+//! A workflow's [`Host`] is the runner of an operation. Where a city cannot run the operation, as with a full disk,
 //! `scpctl` is the host of the same steps.
 //!
 //! # Rules for steps

@@ -222,14 +222,7 @@ async fn release(
             change.locale = change.locale.or(region.locale);
         }
     }
-    let has_login = change.serving.as_ref().is_some_and(|it| it.login_file.is_some());
-    match submit(existing, &owner, change.clone(), host).await {
-        Err(error) if !has_login && is_from_release_0_3(&error) => {
-            host.say("warning: this server has release 0.3, which serves private files. Push again after its upgrade".into());
-            submit(existing, &owner, AppChange { serving: None, stated: None, ..change }, host).await
-        }
-        outcome => outcome,
-    }
+    submit(existing, &owner, change, host).await
 }
 
 async fn submit(
@@ -245,11 +238,6 @@ async fn submit(
     let (id, name) = (Some(uuid::Uuid::now_v7().to_string()), owner.name.into());
     let (project, network) = (owner.project.clone(), owner.network.clone());
     Ok(client.create_resource(&v1::AppCreate { id, name, project, network, settings }).await?)
-}
-
-/// Whether the error is from a server of release 0.3, which rejects the fields that it does not know.
-fn is_from_release_0_3(error: &Error) -> bool {
-    error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
 }
 
 /// Fails if the caller lacks permission to use a route's host name. Other problems with the routes are
@@ -283,8 +271,7 @@ pub async fn check_capacity(
     }
     let Some(query) = owner.capacity_query(missing.iter(), demand) else { return Ok(Default::default()) };
     match client.check_app_capacity(&query).await.map_err(Error::from) {
-        // Skip the check if the API route is missing, as in release 0.3. An unknown project gives the same
-        // error, but the next request reports that.
+        // The next request reports an unknown project or an invalid value, with the name of its field.
         Err(error) if matches!(error.exit, Exit::NotFound | Exit::Usage) => Ok(Default::default()),
         outcome => outcome,
     }

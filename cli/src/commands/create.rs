@@ -144,7 +144,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Ok(mut vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
-                // Release 0.3 ignores the `protect` parameter, so set the protection separately.
+                // Below level 4 the parameter is ignored, so set the protection separately.
                 if order.protect && !vm.protected {
                     deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
                     vm.protected = true;

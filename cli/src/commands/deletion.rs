@@ -63,14 +63,6 @@ pub fn period(seconds: u64) -> String {
     crate::output::count(usize::try_from(seconds / size).unwrap_or(usize::MAX), unit)
 }
 
-/// Fetches the trash settings. A server of release 0.2 does not know the route, and its city has no trash.
-pub async fn settings(app: &App, project: &str) -> Result<v1::TrashSettings> {
-    match app.client().await?.get_trash_settings(project).await.map_err(CliError::from) {
-        Err(error) if matches!(error.exit, Exit::NotFound) => Ok(v1::TrashSettings::default()),
-        answer => answer,
-    }
-}
-
 /// Determines what will happen to each target, and asks for confirmation at a terminal.
 pub async fn confirm(
     app: &App,
@@ -85,7 +77,7 @@ pub async fn confirm(
             // the preceding objects are deleted.
             return Err(refusal(noun, target));
         }
-        let settings = settings(app, &target.project.id).await?;
+        let settings = app.client().await?.get_trash_settings(&target.project.id).await?;
         let is_kept = target.has_lasting_data && !options.purge && settings.retention_s > 0;
         let retention_s = is_kept.then_some(settings.retention_s);
         deletions.push(Deletion { retention_s, skips_trash: options.purge && settings.available });
@@ -118,9 +110,10 @@ fn question(loss: &str, names: &[&str], deletions: &[Deletion]) -> String {
 
 /// Before something is created with `--protect`: fails if the city cannot protect it.
 pub async fn require_protection(app: &App) -> Result<()> {
-    let projects = app.client().await?.list_projects(v1::ListQuery::default()).await?;
+    let client = app.client().await?;
+    let projects = client.list_projects(v1::ListQuery::default()).await?;
     let Some(any) = projects.items.first() else { return Ok(()) };
-    if settings(app, &any.id).await?.available {
+    if client.get_trash_settings(&any.id).await?.available {
         return Ok(());
     }
     Err(CliError::new(Exit::Refused, "level_too_low", "--protect needs release 0.3 on every server")

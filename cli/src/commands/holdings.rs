@@ -178,10 +178,9 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
     app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
-    app.out.talk(match said.not_listed.is_empty() {
-        true => "This list is from an older release, and does not state what it omits.".into(),
-        false => format!("Not listed: {}.", said.not_listed.join("; ")),
-    });
+    if !said.not_listed.is_empty() {
+        app.out.talk(format!("Not listed: {}.", said.not_listed.join("; ")));
+    }
     let outside = said.holdings.iter().filter(|it| it.outside.is_some() && it.until.is_none()).count();
     if outside > 0 {
         app.out.talk(format!(

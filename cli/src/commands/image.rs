@@ -254,7 +254,7 @@ pub(super) async fn send(
             if bar.position() < length {
                 continue;
             }
-            // This request may fail, because release 0.2 has no API route for a conversion's progress.
+            // The upload itself reports any failure.
             let answer = client.image_conversion(id, about.project.as_deref()).await;
             let Some(percent) = answer.ok().and_then(|it| it.percent) else { continue };
             bar.set_message(format!("converting: {percent} %"));

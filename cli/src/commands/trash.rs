@@ -232,7 +232,7 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
 pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     let client = app.client().await?;
     let id = client.get_project(project).await?.id;
-    let entries = match deletion::settings(app, &id).await?.available {
+    let entries = match client.get_trash_settings(&id).await?.available {
         true => list(app, v1::ListQuery { project: Some(id.clone()), ..v1::ListQuery::default() }).await?,
         false => Vec::new(),
     };

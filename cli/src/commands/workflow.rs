@@ -84,11 +84,7 @@ pub async fn fill_share(share: &str, archive: &Path, app: &App) -> Result<()> {
     let filled =
         app.client().await?.import_share_files(share, archive, move |sent, _| moved.set_position(sent)).await;
     bar.finish_and_clear();
-    filled.map_err(|error| match error.code() == Code::RouteUnknown.text() {
-        true => CliError::from(error)
-            .remedy("name an upgraded server with --node, or use the client of release 0.3"),
-        false => error.into(),
-    })
+    Ok(filled?)
 }
 
 /// Whether the servers can run the workflow as an operation; if not, `scpctl` has to run it. Fails if the
@@ -110,13 +106,10 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
             return Ok(false);
         }
     }
-    let is_one_of =
-        |error: &ClientError, codes: &[Code]| codes.iter().any(|code| code.text() == error.code());
     match app.client().await?.check_operation(request, size_bytes).await {
         Ok(()) => Ok(true),
-        // Some servers still have release 0.3.
-        Err(error) if is_one_of(&error, &[Code::RouteUnknown, Code::LevelTooLow]) => Ok(false),
-        Err(error) if is_one_of(&error, &[Code::NoRoom]) => {
+        Err(error) if error.code() == Code::LevelTooLow.text() => Ok(false),
+        Err(error) if error.code() == Code::NoRoom.text() => {
             app.out.talk(format!("This runs on this machine, and ends with scpctl: {error}."));
             Ok(false)
         }

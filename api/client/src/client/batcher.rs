@@ -168,8 +168,7 @@ impl Client {
         let response = timeout(SILENCE_MAX, self.transmit(request, address)).await;
         let response =
             response.unwrap_or_else(|_| Err(Attempt::Lost(format!("{address}: no answer in time"))))?;
-        // If a batch is refused as a whole, by a busy node or one of an older release, none of it is
-        // executed.
+        // If a batch is refused as a whole, as by a busy node, none of it is executed.
         let status = response.status();
         let refused = || Attempt::Refused(format!("{address}: it takes no batches now: {status}"));
         status.is_success().then_some(response).ok_or_else(refused)

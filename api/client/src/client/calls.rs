@@ -330,13 +330,9 @@ impl Client {
         self.get_within(&["v1", T::PATH, name, "explain"], project).await
     }
 
-    /// Sends a real request to an application, database, share or VM. Returns `None` if the server's release
-    /// has no probes.
-    pub async fn probe(&self, collection: &str, id: &str) -> Result<Option<crate::v1::ProbeResult>> {
-        match self.clone().with_slow_answers().get(&["v1", collection, id, "probe"]).await {
-            Err(super::ClientError::Problem(problem)) if problem.code == "route_unknown" => Ok(None),
-            found => found.map(Some),
-        }
+    /// Sends a real request to an application, database, share or VM.
+    pub async fn probe(&self, collection: &str, id: &str) -> Result<crate::v1::ProbeResult> {
+        self.clone().with_slow_answers().get(&["v1", collection, id, "probe"]).await
     }
 
     /// Makes another member of a database the primary.

@@ -129,13 +129,7 @@ impl Client {
     /// Opens a connection to a database for loading a dump. Unlike an ordinary connection, it is not audited as a data export.
     pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
         let query = [("import".to_owned(), "true".to_owned())];
-        match self.socket(&["v1", "databases", database, "connect"], &query).await {
-            // A server of release 0.3 rejects the `import` parameter, so fall back to an ordinary connection.
-            Err(error) if error.code() == crate::problem::Code::Invalid.text() => {
-                self.connect_database(database, None).await
-            }
-            other => other,
-        }
+        self.socket(&["v1", "databases", database, "connect"], &query).await
     }
 
     /// Attaches to the terminal of a task that is waiting for a client.

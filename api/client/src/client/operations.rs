@@ -137,8 +137,8 @@ impl Client {
         }
     }
 
-    /// Sends a request that starts an operation, waits for the operation, and returns its result. A node of
-    /// release 0.3 does the work within the request, and responds with the result directly.
+    /// Sends a request that starts an operation, waits for the operation, and returns its result.
+    /// A request that needs no operation is answered with the result directly.
     pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
         let call = &call;
         self.until_taken(|key, round| async move {

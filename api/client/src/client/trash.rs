@@ -43,8 +43,7 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, &["v1", "trash", entry]).query(query)).await.map(drop)
     }
 
-    /// Deletes an object permanently, bypassing the trash. Servers of release 0.2 refuse this request, but
-    /// their ordinary deletion is already permanent.
+    /// Deletes an object permanently, bypassing the trash.
     pub async fn delete_for_good(&self, collection: &str, id: &str) -> Result<()> {
         let query = DeleteQuery { purge: Some(true), ..DeleteQuery::default() };
         self.bytes(Call::new(Method::DELETE, &["v1", collection, id]).query(&query)).await.map(drop)

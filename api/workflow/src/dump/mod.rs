@@ -212,7 +212,7 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
         while answered_at.elapsed() < host.wait_limit().max(10 * PROBE_INTERVAL) {
             sleep(PROBE_INTERVAL).await;
             let is_down = match client.probe("databases", &login.id).await {
-                Ok(found) => found.is_some_and(|it| it.is_awaited() || it.state == ServiceState::Stopped),
+                Ok(found) => found.is_awaited() || found.state == ServiceState::Stopped,
                 Err(error) => error.problem().is_none(),
             };
             // A database that refuses its applications, as a read-only one does, still serves this job.

@@ -12,11 +12,6 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
         let node = client.get_node(id).await?;
         let count = |number, what| count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        // Also wait until no vCPUs are allocated. Release 0.1 omits a guest that is still shutting down from
-        // the node's VM count, but still counts its vCPUs.
-        if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
-            return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
-        }
         let what =
             format!("{} still has {} and {}", node.name, count(vms, "VM"), count(primaries, "database"));
         if vms + primaries > 0 {

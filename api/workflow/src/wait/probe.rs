@@ -33,19 +33,20 @@ async fn verdict(
     client: &Client,
     collection: &str,
     id: &str,
-) -> std::result::Result<Option<ProbeResult>, ClientError> {
+) -> std::result::Result<ProbeResult, ClientError> {
     client.clone().with_deadline(PROBE_DEADLINE.min(host.wait_limit())).probe(collection, id).await
 }
 
 /// Probes an object, and returns its verdict if it does not answer. Returns `None` also if the object is
-/// stopped, or is on a server whose release has no probes.
+/// stopped.
 pub(super) async fn problem(
     host: &dyn Host,
     client: &Client,
     collection: &str,
     id: &str,
 ) -> std::result::Result<Option<ProbeResult>, ClientError> {
-    Ok(verdict(host, client, collection, id).await?.filter(ProbeResult::is_awaited))
+    let found = verdict(host, client, collection, id).await?;
+    Ok(found.is_awaited().then_some(found))
 }
 
 /// Returns why a VM that is reported as running does not work. A guest that still seems to be booting counts
@@ -64,13 +65,11 @@ pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: 
     let found = super::until(host, &resource.name, "see what does not work: scpctl status", || async {
         let quick_until = Instant::now() + QUICK_RETRY_FOR;
         loop {
-            let Some(found) = verdict(host, client, T::PATH, &resource.id).await? else {
-                return Ok(Ok(None));
-            };
+            let found = verdict(host, client, T::PATH, &resource.id).await?;
             let may_settle =
                 found.answers && found.state < ServiceState::Working && started.elapsed() < SETTLES_WITHIN;
             if !found.is_awaited() && !may_settle {
-                return Ok(Ok(Some(found)));
+                return Ok(Ok(found));
             }
             if Instant::now() >= quick_until {
                 return Ok(Err(progress(host, started, found)));
@@ -80,9 +79,8 @@ pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: 
     })
     .await?;
 
-    if let Some(ProbeResult { state, reason, remedy, .. }) =
-        found.filter(|found| found.state < ServiceState::Unchecked)
-    {
+    let ProbeResult { state, reason, remedy, .. } = found;
+    if state < ServiceState::Unchecked {
         host.say(format!("warning: {} is {}: {reason}. {remedy}", resource.name, state.words()));
     }
     Ok(())

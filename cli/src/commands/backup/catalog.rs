@@ -73,8 +73,7 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
         .await
     {
         Ok(list) => Ok(list.items),
-        // Ignore a 404, because release 0.3 lacks this API route. An unknown project also gives 404, but the
-        // request that lists the schedules reports that.
+        // The request that lists the schedules reports an unknown project.
         Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }

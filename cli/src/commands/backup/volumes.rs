@@ -353,12 +353,12 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
     Ok(())
 }
 
-/// Restores a backup, and returns the ID of the new volume. `None` if the city still runs release 0.3, which
+/// Restores a backup, and returns the ID of the new volume. `None` below level 4, where a city
 /// restores only through an image.
 async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Option<String>> {
     let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
     let started = match app.client().await?.restore_scheduled_backup(schedule, &request).await {
-        Err(ClientError::Problem(it)) if it.status == 404 || it.code == "level_too_low" => return Ok(None),
+        Err(ClientError::Problem(it)) if it.code == "level_too_low" => return Ok(None),
         started => started?,
     };
     let made: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;

@@ -138,12 +138,8 @@ impl Snapshots {
         let client = app.slow_client().await?;
         let id = match client.start_export_download(project, &request).await {
             Ok(operation) => operation.id,
-            // Some servers still run release 0.3, which cannot take these snapshots, so the export reads the live volumes.
-            Err(error)
-                if [Code::RouteUnknown, Code::LevelTooLow].iter().any(|it| it.text() == error.code()) =>
-            {
-                return Ok(());
-            }
+            // Below level 4 a city cannot take these snapshots, so the export reads the live volumes.
+            Err(error) if error.code() == Code::LevelTooLow.text() => return Ok(()),
             Err(error) if app.global.stale => {
                 app.out.talk(format!("warning: no snapshot is taken, so downloads cannot resume: {error}"));
                 return Ok(());

@@ -60,20 +60,8 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     if about.standalone {
         app.out.talk(format!("Copying volume {volume}. It stays in use."));
     }
-    let taken =
-        follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await;
-    let image = match taken {
-        // Release 0.3 always copies a snapshot to an image, and rejects the parameter that controls this, so retry without it.
-        Err(error)
-            if error.exit == Exit::Usage
-                && error.why.iter().chain([&error.what]).any(|it| it.contains("standalone")) =>
-        {
-            client
-                .snapshot_volume(Client::new_image_id(), &v1::ImageUpload { standalone: false, ..about })
-                .await?
-        }
-        taken => taken?,
-    };
+    let image =
+        follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await?;
     match app.global.wait {
         true => wait::replicated(app, client, &image.id).await,
         false => Ok(image),

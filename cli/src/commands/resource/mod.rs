@@ -180,7 +180,7 @@ async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: 
     }
     let query = v1::CreateQuery { protected: is_protected.then_some(true) };
     let made: Resource<T> = app.client().await?.create_with(T::PATH, order, query).await?;
-    // Release 0.3 ignores the `protect` parameter, so set the protection separately.
+    // Below level 4 the parameter is ignored, so set the protection separately.
     if is_protected && !made.protected {
         deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
     }

@@ -24,17 +24,17 @@ pub(super) async fn of<T: ResourceKind>(resource: &Resource<T>, app: &App) -> Re
         return Ok(None);
     }
     let late = |_| {
-        Ok(Some(ProbeResult {
+        Ok(ProbeResult {
             reason: format!("a test request has had no answer for {} s", PROBED_WITHIN.as_secs()),
             remedy: "Check again: scpctl status".into(),
             cause: "check".into(),
             state: ServiceState::Unchecked,
             needs_upgrade: false,
             answers: false,
-        }))
+        })
     };
     let probed = timeout(PROBED_WITHIN, app.client().await?.probe(T::PATH, &resource.id)).await;
-    Ok(probed.unwrap_or_else(late).unwrap_or_default())
+    Ok(probed.unwrap_or_else(late).ok())
 }
 
 impl<T> WithVerdict<T> {

@@ -251,16 +251,6 @@ async fn vm_of(app: &App, volume: &str) -> Result<Option<String>> {
     Ok(found.spec.vm.map(|vm| vm.id))
 }
 
-/// Whether the volume may have been created from this image; false only if it certainly was not. Reverting to
-/// any other image does not need the request field `revert`, which release 0.2 rejects.
-async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
-    let client = app.client().await?;
-    let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?;
-    let Some(origin) = found.spec.image else { return Ok(false) };
-    let wanted = client.get_image(image, found.project.as_ref().map(|project| project.id.as_str())).await;
-    Ok(wanted.map_or(true, |wanted| wanted.id == origin.id))
-}
-
 /// Fails if the volume is attached to another running VM, which would lose the disk if it were attached to `vm`.
 async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
     let client = app.client().await?;
@@ -399,9 +389,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 let question = format!("Replace all data on volume {volume} with {snapshot}?{finality}");
                 terminal::confirm(&question, *yes)?;
             }
-            let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
+            let image = Some(snapshot.clone());
             let change =
-                VolumeChange { image, revert, force: *force, purge: *purge, ..VolumeChange::default() };
+                VolumeChange { image, revert: true, force: *force, purge: *purge, ..VolumeChange::default() };
             change_replicas(app, volume, change).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,

@@ -2,10 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use scp_client::{
-    client::ClientError,
-    v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks},
-};
+use scp_client::v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks};
 use tokio::time::Instant;
 
 use crate::{
@@ -123,7 +120,6 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
         let step = match client.compare_replicas(id, offset).await {
             Ok(step) if step.skipped => return Ok(false),
             Ok(step) => step,
-            Err(ClientError::Problem(it)) if it.code == "route_unknown" => return Ok(false),
             Err(error) => {
                 let mut error = CliError::from(error);
                 error.what = format!("the replicas of volume {name} were not compared: {}", error.what);

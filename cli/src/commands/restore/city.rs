@@ -1,7 +1,7 @@
 //! `scpctl restore city`, and the automatic recovery once a rebuilt city's servers are ready.
 
 use scp_client::{
-    client::{Client, ClientError},
+    client::Client,
     v1::{RecoveryReadiness, RecoveryStart, Time},
 };
 
@@ -50,8 +50,6 @@ pub(crate) async fn report_ready(app: &App) {
             format!("The recovery of the data starts when {count} more {servers} joined. To start it now: scpctl restore city")
         }
         Ok(_) => return,
-        // Release 0.3 has no API route for this report.
-        Err(ClientError::Problem(problem)) if matches!(problem.status, 404 | 405) => return,
         Err(_) if !has_target(app).await => return,
         Err(error) => format!("warning: {error}. If the city awaits its recovery, start it: scpctl restore city"),
     });

@@ -84,11 +84,8 @@ impl Import<'_> {
     pub(super) async fn join_running(&self) -> Result<()> {
         let (project, phase) = (Some(self.project.id.clone()), Some("running".into()));
         let query = v1::ListQuery { project, phase, ..Default::default() };
-        // Tolerate "not found", because release 0.3 has no API route for operations.
-        let running = found(collect(query, |query| self.client.list_operations(query)).await)?;
-        if let Some(earlier) =
-            running.into_iter().flatten().find(|it| it.kind == OperationKind::ProjectImport.name())
-        {
+        let running = collect(query, |query| self.client.list_operations(query)).await?;
+        if let Some(earlier) = running.into_iter().find(|it| it.kind == "project_import") {
             self.app.out.talk("Waiting for the import that is running already.");
             self.wait_for(earlier).await?;
         }

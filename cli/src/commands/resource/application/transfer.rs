@@ -13,7 +13,7 @@ use scp_client::{
     client::ClientError,
     v1::{self, AppChange},
 };
-use scp_model::{Level, Name, database::Engine};
+use scp_model::{Name, database::Engine};
 use scp_package::{
     SharedDirectory,
     push::{Owner, persistent_share_mib},
@@ -192,13 +192,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
     let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
-    let mut it = source.spec;
-    // Drop the signed catalog origin while servers may run release 0.3, which rejects it for a built package
-    // or once the treaty with the publishing city has ended.
-    if it.origin.is_some() && app.client().await?.status().await?.level < Level::FOURTH.0 {
-        app.out.talk("warning: until all servers are upgraded, a promotion drops the origin and data class");
-        it.origin = None;
-    }
+    let it = source.spec;
     for path in &it.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
     }

@@ -77,7 +77,7 @@ pub(super) async fn restore(
         ..DatabaseCreate::default()
     };
     let outcome = create(order, false, app).await;
-    // The restore operation has the same id as the database. Release 0.3 restores without an operation, so the lookup may fail.
+    // The restore operation has the same id as the database. A refused restore has none.
     let Ok(started) = app.client().await?.get_operation(&id).await else { return outcome };
     match &outcome {
         Ok(()) if !app.global.wait => {

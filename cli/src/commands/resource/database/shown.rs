@@ -166,7 +166,7 @@ struct Busy {
 pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let (client, project) = (app.client().await?, app.within(name));
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
-    // Tolerate a failure, because older releases have no API route for database activity.
+    // The database is shown even if its activity cannot be read.
     let query = OneQuery::default();
     let (activity, verdict) =
         tokio::join!(client.database_activity(&database.id, &query), verdict::of(&database, app));

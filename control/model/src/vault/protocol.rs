@@ -15,8 +15,6 @@ pub const STATE: ResourceId = ResourceId::from_u128(0);
 /// Size of the chunks into which data is split, before compression and encryption. Changing one byte of a
 /// volume resends this much.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum size of a stored piece: an incompressible chunk, plus the overhead of zstd and of the encryption.
-pub const PIECE_BYTES_MAX: usize = CHUNK_BYTES + (64 << 10);
 
 /// Identifies a piece: one encrypted file of a backup in the partner's vault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,12 +49,10 @@ pub enum VaultRequest {
     List {
         to: Option<Timestamp>,
     },
-    /// Checks whether a piece exists and matches its checksum.
+    /// Refused. Release 0.3 stored its backups with this request, `Put` and `Commit`; they keep their tags.
     Has(Piece),
-    /// Stores a piece. An intact piece of that name stays unchanged.
     Put(Piece, Bytes),
     Get(Piece),
-    /// Makes a backup visible. Sent after all of its pieces are stored.
     Commit(Record),
     /// A request for a restic repository's files. Release 0.3 does not support it.
     Repository(RepositoryRequest),
@@ -75,8 +71,8 @@ impl VaultRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultReply {
     Listing(Listing),
+    /// Never sent. This reply and `Stored` keep their tags.
     Has(bool),
-    /// The data is synced to disk.
     Stored,
     Piece(Bytes),
     Repository(RepositoryReply),

@@ -5,22 +5,20 @@
 //! vaults/CITY/UNTIL/OBJECT/backups/STORED-AT-PIECES  empty: this backup is complete
 //! vaults/CITY/target/                                restic repositories, see partner/store.rs
 //! ```
-//! Times are milliseconds. The end of the retention is part of every path, so nothing can shorten it.
+//! Times are milliseconds. The end of the retention is part of every path, so nothing can shorten it. Release 0.3 wrote the
+//! pieces and their backups; they are only read and expired.
 
 use std::{
     collections::BTreeMap,
-    fs::{self, DirBuilder},
-    io::{self, ErrorKind, Write},
-    os::unix::fs::DirBuilderExt,
+    fs,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
-use scp_host::file::{Readers, replace_with, sync_dir};
-use scp_model::vault::protocol::{
-    Listing, PIECE_BYTES_MAX, Piece, Record, StoredBackup, VaultReply, VaultRequest,
-};
+use scp_host::file::sync_dir;
+use scp_model::vault::protocol::{Listing, Piece, Record, StoredBackup, VaultReply, VaultRequest};
 use scp_model::{Name, ResourceId, Timestamp};
 use sha2::{Digest as _, Sha256};
 
@@ -33,8 +31,6 @@ const NAME_BYTES_MAX: usize = 64;
 pub(crate) const BLOCK_BYTES: u64 = 4096;
 /// Free disk space that partners' backups must leave for the hosting city's own use.
 const FREE_BYTES_MIN: u64 = 2 << 30;
-/// Tolerated skew between the clocks of two cities.
-const CLOCKS_MS: u64 = 10 * 60 * 1000;
 
 /// The limits that the hosting city's administrator has set for a vault, and the current time by that city's clock.
 #[derive(Debug, Clone, Copy)]
@@ -55,10 +51,6 @@ pub(crate) fn refused(why: impl Into<String>) -> io::Error {
     io::Error::other(why.into())
 }
 
-fn full() -> io::Error {
-    refused("the disk of the server with the vault is full")
-}
-
 impl Store {
     pub fn new(root: PathBuf) -> Self {
         Self { root, free_bytes_min: FREE_BYTES_MIN, used: Mutex::default() }
@@ -74,26 +66,12 @@ impl Store {
             VaultRequest::Repository(request) => {
                 VaultReply::Repository(HostedTarget::new(self, city, limits).execute(request)?)
             }
-            VaultRequest::Has(piece) => VaultReply::Has(read(&self.path(city, piece)?)?.is_some()),
             VaultRequest::Get(piece) => {
                 let missing = || refused(format!("the piece {} is damaged or missing", piece.name));
                 VaultReply::Piece(read(&self.path(city, piece)?)?.ok_or_else(missing)?)
             }
-            VaultRequest::Put(piece, bytes) => {
-                if bytes.len() > PIECE_BYTES_MAX {
-                    return Err(refused(format!("a piece has at most {PIECE_BYTES_MAX} bytes")));
-                }
-                self.add(city, limits, piece.until, &self.path(city, piece)?, bytes)?;
-                VaultReply::Stored
-            }
-            VaultRequest::Commit(record) => {
-                let dir = self.dir(city, record.until, record.object);
-                // Sync the directory, because a piece written before a crash may be visible without being
-                // durable.
-                sync_dir(&dir.join("pieces"))?;
-                let name = format!("{}-{}-{}", limits.now.0, record.at.0, record.pieces);
-                self.add(city, limits, record.until, &dir.join("backups").join(name), &[])?;
-                VaultReply::Stored
+            VaultRequest::Has(_) | VaultRequest::Put(..) | VaultRequest::Commit(_) => {
+                return Err(refused("it takes no backups from release 0.3. Upgrade your city"));
             }
         })
     }
@@ -108,42 +86,6 @@ impl Store {
             true => Ok(self.dir(city, *until, *object).join("pieces").join(name)),
             false => Err(refused("this is no name of a piece")),
         }
-    }
-
-    /// Stores a file durably, unless an intact copy already exists.
-    fn add(
-        &self,
-        city: &Name,
-        limits: Limits,
-        until: Timestamp,
-        path: &Path,
-        bytes: &[u8],
-    ) -> io::Result<()> {
-        if until <= limits.now {
-            return Err(refused("the retention of this backup has ended before it was complete"));
-        }
-        // Accept an expiry time of up to 1.5 times the maximum retention period from now, because a
-        // generation of backups is stored for that long.
-        if until.since_ms(limits.now) > limits.keep_s_max * 1500 + CLOCKS_MS {
-            return Err(refused(format!("it keeps backups for at most {} s", limits.keep_s_max)));
-        }
-        let mut all = self.used();
-        let dir = path.parent().expect("a piece is in a directory");
-        if read(path)?.is_some() {
-            return sync_dir(dir);
-        }
-        let new_dirs: Vec<&Path> = dir.ancestors().take_while(|it| !it.exists()).collect();
-        let replaced = fs::metadata(path).map_or(0, |it| blocks(it.len()));
-        let charged_dirs = new_dirs.iter().filter(|it| **it != self.root).count() as u64;
-        let added = blocks((bytes.len() + CHECKSUM_BYTES) as u64) + charged_dirs * BLOCK_BYTES;
-        let used = self.count(&mut all, city)?.saturating_sub(replaced) + added;
-        self.admit(city, limits, used, added, dir.ancestors().nth(new_dirs.len()).unwrap_or(dir))?;
-        let written = write(path, &new_dirs, bytes);
-        match written {
-            Ok(()) => all.insert(city.clone(), used),
-            Err(_) => all.remove(city),
-        };
-        written.map_err(|error| if error.kind() == ErrorKind::StorageFull { full() } else { error })
     }
 
     /// Checks the quota, and the free space at `dir`. `used` includes the `added` bytes.
@@ -163,7 +105,7 @@ impl Store {
         }
         let disk = rustix::fs::statvfs(dir)?;
         if (disk.f_bavail * disk.f_frsize).saturating_sub(added) < self.free_bytes_min {
-            return Err(full());
+            return Err(refused("the disk of the server with the vault is full"));
         }
         Ok(())
     }
@@ -236,17 +178,6 @@ impl Store {
     }
 }
 
-fn write(path: &Path, new_dirs: &[&Path], bytes: &[u8]) -> io::Result<()> {
-    for dir in new_dirs.iter().rev() {
-        DirBuilder::new().mode(0o700).create(dir)?;
-        sync_dir(dir.parent().unwrap_or(dir))?;
-    }
-    replace_with(path, Readers::Owner, |file| {
-        file.write_all(bytes)?;
-        file.write_all(&Sha256::digest(bytes))
-    })
-}
-
 /// Reads a stored file. Returns `None` if it is missing, or does not match its checksum.
 fn read(path: &Path) -> io::Result<Option<Bytes>> {
     let mut bytes = match fs::read(path) {
@@ -310,38 +241,52 @@ mod tests {
     struct Rig {
         store: Store,
         city: Name,
-        _dir: tempfile::TempDir,
+        dir: tempfile::TempDir,
+    }
+
+    fn write(path: &Path, bytes: &[u8]) {
+        fs::create_dir_all(path.parent().expect("a directory")).expect("writable");
+        fs::write(path, [bytes, &Sha256::digest(bytes)[..]].concat()).expect("writable");
     }
 
     impl Rig {
         fn new() -> Self {
             let dir = tempfile::tempdir().expect("a directory");
             let store = Store { free_bytes_min: 0, ..Store::new(dir.path().join("vaults")) };
-            Self { store, city: Name::new("agueda").expect("a name"), _dir: dir }
+            Self { store, city: Name::new("agueda").expect("a name"), dir }
         }
 
-        fn ask(&self, limits: Limits, request: &VaultRequest) -> Result<VaultReply, String> {
-            self.store.execute(&self.city, limits, request).map_err(|error| error.to_string())
+        fn ask(&self, request: &VaultRequest) -> Result<VaultReply, String> {
+            self.store.execute(&self.city, LIMITS, request).map_err(|error| error.to_string())
         }
 
-        fn put(&self, piece: Piece, bytes: &[u8]) -> Result<VaultReply, String> {
-            self.ask(LIMITS, &VaultRequest::Put(piece, Bytes::copy_from_slice(bytes)))
+        /// Stores a piece as release 0.3 did.
+        fn put(&self, piece: &Piece, bytes: &[u8]) {
+            write(&self.store.path(&self.city, piece).expect("a name"), bytes);
+        }
+
+        /// Completes a backup as release 0.3 did.
+        fn commit(&self, record: Record, stored_at: u64) {
+            let backups = self.store.dir(&self.city, record.until, record.object).join("backups");
+            write(&backups.join(format!("{stored_at}-{}-{}", record.at.0, record.pieces)), &[]);
         }
 
         fn first_piece(&self) -> Result<VaultReply, String> {
-            self.ask(LIMITS, &VaultRequest::Get(RECORD.piece(0)))
+            self.ask(&VaultRequest::Get(RECORD.piece(0)))
         }
     }
 
     #[test]
     fn a_piece_is_neither_replaced_nor_removed_before_its_date() {
         let rig = Rig::new();
-        for bytes in [&b"first"[..], b"second", b""] {
-            assert_eq!(rig.put(RECORD.piece(0), bytes), Ok(VaultReply::Stored));
+        rig.put(&RECORD.piece(0), b"first");
+        let second = VaultRequest::Put(RECORD.piece(0), Bytes::from_static(b"second"));
+        for request in [VaultRequest::Has(RECORD.piece(0)), second, VaultRequest::Commit(RECORD)] {
+            assert!(rig.ask(&request).is_err_and(|why| why.contains("Upgrade your city")), "{request:?}");
         }
-        // A piece with the same name and an earlier expiry time is a separate file, so it cannot shorten the
-        // original's retention.
-        rig.put(Piece { until: Timestamp(2000), ..RECORD.piece(0) }, b"third").expect("it is stored");
+
+        // A piece with the same name and an earlier date is a separate file, which expires alone.
+        rig.put(&Piece { until: Timestamp(2000), ..RECORD.piece(0) }, b"third");
         rig.store.remove_expired(Timestamp(UNTIL.0 - 1)).expect("it is removed");
         assert_eq!(rig.first_piece(), Ok(VaultReply::Piece(Bytes::from_static(b"first"))));
         rig.store.remove_expired(UNTIL).expect("it is removed");
@@ -349,50 +294,47 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_piece_is_not_returned_and_is_stored_again() {
+    fn a_damaged_piece_is_not_returned() {
         let rig = Rig::new();
-        rig.put(RECORD.piece(0), b"first").expect("it is stored");
+        rig.put(&RECORD.piece(0), b"first");
         let path = rig.store.path(&rig.city, &RECORD.piece(0)).expect("a name");
         let whole = fs::read(&path).expect("readable");
         for damaged in [[b"F", &whole[1..]].concat(), whole[..10].to_vec(), Vec::new()] {
             fs::write(&path, damaged).expect("writable");
             assert!(rig.first_piece().is_err_and(|why| why.contains("damaged")));
-            assert_eq!(rig.ask(LIMITS, &VaultRequest::Has(RECORD.piece(0))), Ok(VaultReply::Has(false)));
-            rig.put(RECORD.piece(0), b"first").expect("it is stored");
-            assert_eq!(rig.first_piece(), Ok(VaultReply::Piece(Bytes::from_static(b"first"))));
         }
     }
 
     #[test]
-    fn what_exceeds_a_limit_is_refused_with_its_cause() {
-        let mut rig = Rig::new();
-        let named = |name: &str| Piece { name: name.into(), ..RECORD.piece(0) };
-        let until = |ms| Piece { until: Timestamp(ms), ..RECORD.piece(0) };
-        let cases = [
-            (named("../a"), 1, "no name"),
-            (named(""), 1, "no name"),
-            (until(1000), 1, "has ended"),
-            (until(10_000_000), 1, "at most 100 s"),
-            (named("a"), PIECE_BYTES_MAX + 1, "at most"),
-            (named("a"), 1 << 20, "quota of 1 MiB"),
-        ];
-        for (piece, length, cause) in cases {
-            assert!(rig.put(piece, &vec![0; length]).is_err_and(|why| why.contains(cause)), "{cause}");
+    fn a_name_that_is_no_piece_is_refused() {
+        let rig = Rig::new();
+        for name in ["../a", ""] {
+            let request = VaultRequest::Get(Piece { name: name.into(), ..RECORD.piece(0) });
+            assert!(rig.ask(&request).is_err_and(|why| why.contains("no name")), "{name}");
         }
+    }
+
+    #[test]
+    fn data_beyond_the_quota_or_the_free_space_is_refused_with_its_cause() {
+        let mut rig = Rig::new();
+        let admit = |rig: &Rig, used| {
+            let admitted = rig.store.admit(&rig.city, LIMITS, used, 1, rig.dir.path());
+            admitted.map_err(|error| error.to_string())
+        };
+        assert_eq!(admit(&rig, LIMITS.quota_bytes), Ok(()));
+        assert!(admit(&rig, LIMITS.quota_bytes + 1).is_err_and(|why| why.contains("quota of 1 MiB")));
+
         rig.store.free_bytes_min = u64::MAX;
-        assert!(rig.put(named("a"), b"a").is_err_and(|why| why.contains("is full")));
-        assert!(!rig.store.root.exists());
+        assert!(admit(&rig, 1).is_err_and(|why| why.contains("is full")));
     }
 
     #[test]
     fn backups_are_selected_by_the_time_at_which_they_arrived() {
         let rig = Rig::new();
-        rig.put(RECORD.piece(0), b"first").expect("it is stored");
+        rig.put(&RECORD.piece(0), b"first");
         let dated_back = Record { at: Timestamp(1), ..RECORD };
-        for (now, record) in [(1000, RECORD), (3000, dated_back)] {
-            rig.ask(Limits { now: Timestamp(now), ..LIMITS }, &VaultRequest::Commit(record))
-                .expect("it is stored");
-        }
+        rig.commit(RECORD, 1000);
+        rig.commit(dated_back, 3000);
         let newest = |to| {
             let listing = rig.store.list(&rig.city, LIMITS, to).expect("readable");
             assert_eq!(listing.used_bytes, size_of_tree(&rig.store.root.join("agueda")).expect("readable"));

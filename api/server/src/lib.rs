@@ -6,7 +6,7 @@
 //!     route  validates all fields together, authorises, fills in ids, times, hashes       routes/
 //!       └──▶ Cluster::propose ─▶ wait until applied here ─▶ view of the result            view/
 //! ```
-//! `routes/` imports `operations/`, and both import `admission/`. Operations reach the routes only through `Handlers`.
+//! `routes/` imports `operations/`, and both import `admission/`. Operations reach the routes only by sending requests.
 //!
 //! # Guarantees
 //! - The server decides nothing: `state::apply` accepts or rejects a command, once, on every node.

@@ -11,8 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    operations::{self, workflow::Handlers},
-    problem, routes, session,
+    operations, problem, routes, session,
     staff::StaffLogins,
     upload,
     v1::{BODY_BYTES_MAX, Problem},
@@ -32,9 +31,7 @@ pub struct Api<T> {
 
 impl<T: Translation + Default> Api<T> {
     pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Self {
-        let handlers =
-            Handlers { v1: |server| V1.0.clone().with_state(server.clone()), steps: routes::steps };
-        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default()), handlers));
+        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default()), V1.0.clone()));
         session::resume_logouts(&Server { shared: shared.clone(), door: Door::Local });
         Self { shared, console: None, translation: PhantomData }
     }

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use axum::Router;
 use scp_cluster::{Cluster, Jobs, restore::Restores};
 use scp_host::space::SystemDisk;
 use tokio::sync::Semaphore;
@@ -10,7 +11,7 @@ use crate::{
     Translation, attempts, cities,
     event_cache::EventCache,
     meter::Meter,
-    operations::{Runners, workflow::Handlers},
+    operations::Runners,
     password::{PasswordCost, Passwords},
     providers, reader, session,
     signature_cache::SignatureCache,
@@ -83,7 +84,8 @@ impl Default for Options {
 pub struct Shared {
     pub cluster: Arc<dyn Cluster>,
     pub(crate) translation: Box<dyn Translation>,
-    pub(crate) handlers: Handlers,
+    /// The routes of `/v1`, without their middleware.
+    v1_routes: Router<Server>,
     pub options: Options,
     pub(crate) passwords: Passwords,
     pub(crate) signatures: SignatureCache,
@@ -125,17 +127,24 @@ pub struct Server {
     pub(crate) door: Door,
 }
 
+impl Server {
+    /// The routes of `/v1` without their middleware, for the steps of operations.
+    pub(crate) fn v1_routes(&self) -> Router {
+        self.shared.v1_routes.clone().with_state(self.clone())
+    }
+}
+
 impl Shared {
     pub(crate) fn new(
         cluster: Arc<dyn Cluster>,
         options: Options,
         translation: Box<dyn Translation>,
-        handlers: Handlers,
+        v1_routes: Router<Server>,
     ) -> Self {
         Self {
             cluster,
             translation,
-            handlers,
+            v1_routes,
             passwords: Passwords::new(options.password_cost),
             signatures: SignatureCache::default(),
             throttle: Throttle::default(),

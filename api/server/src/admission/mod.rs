@@ -1,9 +1,14 @@
 //! Checks that routes and operations share: an operation repeats them with its actor's current roles.
 
 pub(crate) mod backup;
+pub(crate) mod hardware;
 pub(crate) mod image;
 pub(crate) mod import;
+pub(crate) mod network;
 pub(crate) mod resource;
+pub(crate) mod revert;
+pub(crate) mod rollback;
+pub(crate) mod vm;
 
 use scp_model::{Command, ProjectId, resource::Of, site::Certificate};
 

@@ -47,7 +47,7 @@ pub struct Runner<'a> {
 /// Creates an API client whose requests are steps of `call`'s operation, and are refused once this attempt is
 /// cancelled or replaced.
 pub(super) fn client(run: &Run, call: Call) -> scp_workflow::Result<Client> {
-    let router = (run.call.server.shared.handlers.v1)(&run.call.server);
+    let router = run.call.server.v1_routes();
     Ok(Client::in_process(Arc::new(InProcess { router, call, live: run.live.clone() }))?)
 }
 
@@ -87,7 +87,9 @@ impl Host for Runner<'_> {
     }
 
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> scp_workflow::Result<Reboot> {
-        super::restart::reboot(self.run, self, server, restart).await.map(|()| Reboot::Complete)
+        super::kinds::city::node_restart::reboot(self.run, self, server, restart)
+            .await
+            .map(|()| Reboot::Complete)
     }
 
     async fn run_job(&self, job: Job, file: &str) -> scp_workflow::Result<Outcome> {

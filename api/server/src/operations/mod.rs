@@ -5,8 +5,8 @@
 //!                                    ▼
 //!              runner.rs: Claim ─▶ the steps of the work, through `Run` ─▶ the last command, or Fail
 //! ```
-//! Work that only calls `/v1` belongs to [`scp_workflow`], and is admitted in `workflow.rs`. Other steps are in a file beside this one.
-//! Every kind is in the API's test of operations.
+//! Each kind has a file in `kinds/`. The other files are the runner, and the steps that several kinds share. None imports `routes/`:
+//! a step that needs a route sends it a request in this process.
 //!
 //! # Guarantees
 //! - Steps run with the actor's current roles, quotas and approvals, and are audited under the actor's name.
@@ -15,24 +15,17 @@
 //! # Caveats
 //! A city below level 4 cannot store the record. There the same steps run inside the request, and end with it.
 
-pub(crate) mod city_upgrade;
-mod copy_image;
-pub(crate) mod download;
 pub(crate) mod files;
 mod host;
 pub(crate) mod job;
-pub(crate) mod point_in_time;
-mod project;
+pub(crate) mod kinds;
 mod pull;
 mod queue;
-mod restart;
 pub mod restore;
 pub mod restore_database;
 mod restore_image;
 mod run;
 mod runner;
-mod snapshot_vm;
-mod upgrade;
 pub mod workflow;
 
 use std::{convert::Infallible, time::Duration};
@@ -50,8 +43,11 @@ use scp_model::{
 };
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::runner::{Runners, run_assigned};
 pub use self::{host::Runner, run::Run};
+pub(crate) use self::{
+    kinds::Steps,
+    runner::{Runners, run_assigned},
+};
 use crate::{
     Code,
     call::Call,
@@ -87,8 +83,8 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
 /// workflow is marked after its steps return.
 fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Problem>> {
     match work {
-        Work::CopyImage(it) => Box::pin(copy_image::execute(run, it)),
-        Work::SnapshotVm(it) => Box::pin(snapshot_vm::execute(run, it)),
+        Work::CopyImage(it) => Box::pin(kinds::volume::copy_image::execute(run, it)),
+        Work::SnapshotVm(it) => Box::pin(kinds::vm::snapshot::execute(run, it)),
         Work::Workflow(it) => Box::pin(workflow::execute(run, it)),
     }
 }

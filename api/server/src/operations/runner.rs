@@ -92,7 +92,7 @@ impl Runners {
 /// a restart, or on another node.
 pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
     let _stops_tasks = server.shared.runners.stop.clone().drop_guard();
-    let proofs = super::restore::proof::start_due(server.clone());
+    let proofs = super::kinds::backup::proof::start_due(server.clone());
     tokio::spawn(server.shared.runners.stop.clone().run_until_cancelled_owned(proofs));
     let mut applied = server.shared.cluster.applied();
     applied.mark_changed();

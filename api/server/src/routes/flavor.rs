@@ -8,6 +8,7 @@ use scp_model::{
 };
 
 use crate::{
+    admission::vm::VCPUS_MAX,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -39,10 +40,6 @@ pub(crate) async fn show(call: Call, Path(flavor): Path<String>) -> Answer {
     let found = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?;
     call.one(Subject::Flavor(found.id), &view::flavor(&call.state, found))
 }
-
-/// Maximum number of vCPUs. libvirt requires an IOMMU for more, and our guests have none. The state machine's
-/// own limit of 288 is higher.
-pub(crate) const VCPUS_MAX: u64 = 255;
 
 /// Create a flavor.
 #[utoipa::path(post, path = "/v1/flavors", tag = "flavors", request_body = v1::FlavorCreate,

@@ -17,7 +17,6 @@ mod event;
 mod file;
 mod flavor;
 mod former_contents;
-mod hardware;
 mod history;
 pub mod image;
 mod join_approval;
@@ -53,14 +52,10 @@ pub mod vm_control;
 mod vm_import;
 mod vm_snapshot;
 
-use scp_model::operation::{OperationKind, Workflow};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::batch::Many;
-use crate::{
-    Server,
-    operations::{Run, workflow::Steps},
-};
+use crate::Server;
 
 pub(crate) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
@@ -72,15 +67,6 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(residency())
         .merge(trash::all())
         .merge(resource::all())
-}
-
-/// The steps of the operations that are defined beside their routes.
-pub(crate) fn steps<'a>(run: &'a mut Run, work: &'a Workflow) -> Option<Steps<'a>> {
-    match work.kind {
-        OperationKind::VmImport => Some(Box::pin(vm_import::execute(run, work))),
-        OperationKind::AppRollback => Some(Box::pin(resource::app::revert::steps(run, work))),
-        _ => None,
-    }
 }
 
 /// The batch routes, each of which executes many requests to the other routes.

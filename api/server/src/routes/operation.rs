@@ -14,7 +14,14 @@ use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
-    operations::{self, Prefer, files, workflow},
+    operations::{
+        self, Prefer, Steps, files,
+        kinds::{
+            city::upgrade::{self, CityUpgradeSteps},
+            request::{Admitted, admit, attach_files},
+        },
+        workflow,
+    },
     page::{ByProject, Filter},
     routes::resource::{app::deploy::check_claims, database::import::check_password},
     v1::{self, Problem},
@@ -70,7 +77,7 @@ pub(crate) async fn start_operation(
 ) -> Answer {
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        let workflow::Admitted { mut work, output_bytes } = workflow::admit(&call, &mut request)?;
+        let Admitted { mut work, output_bytes } = admit(&call, &mut request)?;
         call.needs_level(Level::FOURTH)?;
         operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
         if let Request::DumpImport(import) = &request {
@@ -88,7 +95,7 @@ pub(crate) async fn start_operation(
             return call.no_content();
         }
         work.wait_s = query.wait_s.unwrap_or(0);
-        workflow::attach_files(&call, &mut request, &mut work)?;
+        attach_files(&call, &mut request, &mut work)?;
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
         // Return the error only if no operation was created. An operation that failed immediately reports the
         // error in its own record.
@@ -109,9 +116,9 @@ pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpg
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         call.needs_level(Level::FOURTH)?;
-        let mut work = operations::city_upgrade::admit(&call)?;
+        let mut work = upgrade::admit(&call)?;
         work.wait_s = request.wait_s;
-        workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await?;
+        CityUpgradeSteps::start(&mut call, work, &request).await?;
     }
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, call.made(call.state.operations.get(id))?))
 }

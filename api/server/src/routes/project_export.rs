@@ -8,19 +8,14 @@ use axum::{
 };
 use data_encoding::BASE64;
 use scp_client::signed::{self, Said};
-use scp_cluster::Cluster;
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, Level, OperationId, ProjectId, Proposal, Rejection, Report,
-    RequestId, ResourceId, Subject,
+    Digest, ImageId, Kind, Level, OperationId, ProjectId, Rejection, Subject,
     command::Access,
-    fact::ReportBatch,
     operation::{OperationChange, OperationKind},
     tenancy::City,
     volume::Contents,
-    volume_snapshot::SnapshotReport,
 };
 use scp_workflow::project::import::{INCOMPLETE, LABEL};
-use uuid::Uuid;
 
 use crate::{
     Code,
@@ -28,9 +23,9 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     operations::{
-        Prefer,
-        download::{Plan, READY},
-        job, workflow,
+        Steps, job,
+        kinds::project::download::{ExportDownloadSteps, Plan, READY},
+        workflow,
     },
     upload::{content_length, receive},
     v1::{self, Problem},
@@ -150,13 +145,8 @@ pub(crate) async fn start_export_download(
                 plan.volumes.push(volume.id);
             }
         }
-        let work = workflow::new(
-            &call,
-            OperationKind::ExportDownload,
-            subject,
-            call.find_project(&project)?.name.clone(),
-        );
-        workflow::perform(&mut call, work, &plan, Prefer::RespondAsync).await?;
+        let work = ExportDownloadSteps::work(&call, subject, call.find_project(&project)?.name.clone());
+        ExportDownloadSteps::start(&mut call, work, &plan).await?;
     }
     call.answer(
         StatusCode::ACCEPTED,
@@ -216,24 +206,6 @@ pub(crate) async fn finish_export_download(
 ) -> Answer {
     change_download(&mut call, &project, &id, OperationChange::Release).await?;
     call.no_content()
-}
-
-/// Discards volume snapshots for which no image was created.
-pub(crate) async fn discard_snapshots(
-    cluster: &dyn Cluster,
-    snapshots: Vec<(ResourceId, ImageId)>,
-) -> Result<(), Problem> {
-    let discard = |(volume, id)| Report::Snapshot { volume, id, report: SnapshotReport::Discard };
-    let reports: Vec<Report> = snapshots.into_iter().map(discard).collect();
-    if !reports.is_empty() {
-        let (node, request) = (cluster.node(), RequestId(Uuid::new_v4()));
-        let command = Command::Report(ReportBatch { node, reports });
-        cluster
-            .propose(Proposal { request, actor: Actor::Node(node), time: cluster.now(), command })
-            .await?
-            .result?;
-    }
-    Ok(())
 }
 
 /// Unpack a tar archive, with its Content-Length, into a share that a project's import has created and not completed.

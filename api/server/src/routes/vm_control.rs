@@ -10,14 +10,14 @@ use scp_model::{
     vm_control::{OwnGroup, VmAction},
 };
 use scp_state::State;
-use sha_crypt::{Sha512Params, sha512_crypt_b64};
-use sha2::{Digest as _, Sha256};
 
 use super::{
     former_contents::{self, Replaced},
-    resource::{self, Look},
+    resource::Look,
 };
+pub use crate::admission::vm::password_hash;
 use crate::{
+    admission::network::rules,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -112,7 +112,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
 /// with groups what those allow.
 fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut Invalid) -> Option<VmAction> {
     let look = Look::new(state, Some(vm.spec.project));
-    let rules = resource::rules(&look, "allow", allow, invalid)?;
+    let rules = rules(&look, "allow", allow, invalid)?;
 
     let secured = || state.ports_of(vm.id).filter(|(_, port)| !port.options.has_no_port_security);
     let restricts_egress = secured().any(|(_, port)| !port.groups.is_empty());
@@ -137,32 +137,4 @@ pub(super) fn size_with(state: &State, vm: &Vm, flavor: &Flavor) -> VmSize {
     let least = if state.boot_volume_of(vm.id).is_some() { 0 } else { flavor.resources.disk_mib };
     let disk_mib = vm.spec.resources.disk_mib.max(least);
     VmSize { flavor: flavor.name.clone(), resources: Resources { disk_mib, ..flavor.resources } }
-}
-
-/// Maximum password length. The time of a hash grows with the square of the length.
-const PASSWORD_BYTES_MAX: usize = 255;
-
-/// Hashes a root password. The salt is derived from the VM's ID, so a repeated request has the same hash.
-pub fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) -> Option<String> {
-    let password = password?;
-    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
-        invalid
-            .add("root_password", format!("has 1 to {PASSWORD_BYTES_MAX} bytes, and no control characters"));
-        return None;
-    }
-    let salt = data_encoding::HEXLOWER.encode(&Sha256::digest(vm.0.as_bytes())[..8]);
-    let hash = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &Sha512Params::default());
-    Some(format!("$6${salt}${}", hash.expect("the default number of rounds is valid")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_root_password_is_hashed_as_by_the_c_library() {
-        let hash = |password| password_hash(VmId::from_u128(1), Some(password), &mut Invalid::default());
-        let expected = "$6$7c3ccd10bb7ec37b$IuCwpdEHLSZYf1dyZpwt9OK6cYnfasp3g5TlaoSBJvAGUS8Lokier2ZBzLVThgEBpu6j4/vV/ya72fia66Eps1";
-        assert_eq!([hash("secret"), hash("two\nlines")], [Some(expected.to_owned()), None]);
-    }
 }

@@ -1,42 +1,27 @@
-//! Imports a VM from the images of its disks, as an [operation](crate::operations).
-//!
-//! ```text
-//! request:    dry run ─▶ a second replica of each image ─▶ start
-//! operation:  a volume for each disk ─▶ VM, which publishes ─▶ flatten the encrypted volumes, and delete their images
-//! ```
-//! A clone first waits for a snapshot of its source, which is an operation of its own, and then imports that snapshot's images.
-//!
-//! A VM keeps the image that it was created from, so an imported VM names none. The ids of the
-//! operation, the VM and its volumes follow from the Idempotency-Key.
+//! Routes that read an OVF descriptor, and that plan and start the [import of a VM](crate::operations::kinds::vm::import).
 
 use data_encoding::BASE64;
-use scp_cluster::Consistency;
 use scp_model::{
-    Command, ImageId, Kind, Level, Name, OperationId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
-    VmId,
-    command::DeleteImage,
+    Command, ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     image::Image,
-    network::spec::{Port, SecurityGroup},
-    operation::{OperationKind, SnapshotVm, Work, Workflow},
+    operation::{SnapshotVm, Workflow},
     vm::Vm,
-    vm_control::{OwnGroup, VmAction},
-    volume::{Flattening, Volume},
 };
-use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
+use scp_package::ovf::descriptor;
 use scp_state::apply::root_volume_id;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use super::{image::action_for, resource, vm, vm_control};
 use crate::{
-    Code,
-    admission::may_snapshot,
+    admission::{may_snapshot, vm::creation},
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call, derived},
     errors::internal,
     invalid::{Invalid, Unusable, valid},
-    operations::{self, Prefer, Run, files, workflow},
+    operations::{
+        self, Prefer, Steps, files,
+        kinds::vm::import::{CloneSource, Import, NewVolume, VmImportSteps, release_images, steps},
+        workflow,
+    },
     reader::jobs::{DIGEST_MISMATCH, Job},
     upload::upload_place,
     v1::{self, IMPORT_NAME_BYTES_MAX, Problem},
@@ -125,36 +110,10 @@ async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Cal
         files::await_replica(&call, image).await;
     }
     let name = Name::new(&import.vm.name).expect("the plan has checked the name");
-    let lock = Some(format!("{} {project} {name}", OperationKind::VmImport));
-    let work =
-        Workflow { lock, ..workflow::new(&call, OperationKind::VmImport, Subject::Project(project), name) };
-    workflow::perform(&mut call, work, &import, Prefer::RespondAsync).await?;
+    let lock = Some(format!("{} {project} {name}", VmImportSteps::KIND));
+    let work = Workflow { lock, ..VmImportSteps::work(&call, Subject::Project(project), name) };
+    VmImportSteps::start(&mut call, work, &import).await?;
     Ok(call)
-}
-
-/// The parameters of the operation.
-#[derive(Serialize, Deserialize)]
-struct Import {
-    id: VmId,
-    vm: v1::VmCreate,
-    volumes: Vec<NewVolume>,
-    source: Option<CloneSource>,
-    #[serde(default)]
-    disabled_ports: Vec<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct CloneSource {
-    snapshot: SnapshotVm,
-    /// The source VM's volumes, in the same order as the clone's volumes.
-    volumes: Vec<ResourceId>,
-}
-
-/// A volume to create.
-#[derive(Serialize, Deserialize)]
-struct NewVolume {
-    key: ResourceKey,
-    order: v1::VolumeCreate,
 }
 
 /// Plans a clone: sets the request's disks to blank ones with the sizes of the source VM's disks.
@@ -180,32 +139,6 @@ fn plan_clone(
     let name = Name::new(name).expect("letters, digits and a hyphen");
     let snapshot = SnapshotVm { vm, project, name, backup: None };
     Ok(Some(CloneSource { snapshot, volumes: volumes().map(|(it, _)| it.id).collect() }))
-}
-
-/// Takes a snapshot of the clone's source VM, unless an earlier attempt has, and bases each new volume on the
-/// matching snapshot image.
-async fn use_snapshot(
-    call: &mut Call,
-    clone: VmId,
-    source: &CloneSource,
-    volumes: &mut [NewVolume],
-) -> Result<(), Problem> {
-    let (mut step, operation) = (call.step(), OperationId(derived(clone.0, &[b"snapshot"])));
-    operations::perform(&mut step, operation, Work::SnapshotVm(source.snapshot.clone()), Prefer::Wait)
-        .await?;
-    call.state = step.state;
-    let parts = call.state.vm_snapshot(source.snapshot.vm, &source.snapshot.name);
-    for (volume, id) in volumes.iter_mut().zip(&source.volumes) {
-        let part = parts.iter().find(|(_, part)| part.source.id == *id);
-        let Some((image, _)) = part.filter(|_| parts.len() == source.volumes.len()) else {
-            return Err(Problem::new(Code::WrongState, "the VM's disks changed while it was cloned")
-                .remedy("Clone it again."));
-        };
-        volume.order.image = Some(image.id.to_string());
-        let least_mib = image.content.virtual_size_bytes.div_ceil(1 << 20);
-        volume.order.size_mib = volume.order.size_mib.max(Some(least_mib));
-    }
-    Ok(())
 }
 
 /// Plans the volumes, the boot disk first. Also sets the VM's firmware, if only its image specifies one.
@@ -263,7 +196,7 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
     let disk_mib = new().filter_map(|it| it.order.size_mib).fold(0, u64::saturating_add).max(1);
     let blank = v1::VmCreate { power: v1::Power::Stopped, disk_mib: Some(disk_mib), ..vm.clone() };
     let mut trial = call.step();
-    let command = vm::creation(&mut trial, blank)?;
+    let command = creation(&mut trial, blank)?;
     trial.try_out(Command::CreateVm(Box::new(command)))?;
     match new().find(|it| call.state.find_resource(Kind::Volume, Some(project), &it.order.name).is_some()) {
         None => Ok(()),
@@ -274,119 +207,4 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
             )))
         }
     }
-}
-
-pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem> {
-    let import = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
-    let notes = steps(&mut run.step(), import).await?;
-    // Also add the warnings to the operation's notes, which `scpctl operation show` prints. It does not print
-    // the result, and the original client may have disconnected.
-    notes.iter().filter(|it| it.starts_with("warning")).for_each(|it| run.say(it.clone()));
-    Ok(json!({ "notes": notes }))
-}
-
-/// Executes the import, skipping the steps that an earlier attempt completed. Returns the notes for the user.
-async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
-    if call.state.name_of(Subject::Vm(import.id)).is_none() {
-        if let Some(source) = &import.source {
-            Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;
-        }
-        create(call, &import).await?;
-    }
-    for port in &import.disabled_ports {
-        let settings = v1::PortSettings { enabled: Some(false), ..v1::PortSettings::default() };
-        let change = v1::PortChange { settings, ..v1::PortChange::default() };
-        resource::change_as_step::<Port>(call, port, change).await?;
-    }
-    if call.state.level >= Level::FIFTH
-        && let Some(source) = import.source
-    {
-        copy_own_groups(call, source.snapshot.vm, import.id).await?;
-    }
-    release_images(call, import.id).await
-}
-
-async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
-    for volume in &import.volumes {
-        if !call.state.resources.contains_key(&volume.key) {
-            resource::create_as_step::<Volume>(call, volume.order.clone()).await?;
-        }
-    }
-    // A clone's data disks outlive it, like volumes that were attached by hand.
-    let mut attached = import.volumes.iter().enumerate().map(|(at, volume)| v1::VmVolume {
-        volume: volume.key.id.to_string(),
-        delete_with_vm: at == 0 || import.source.is_none(),
-    });
-    let vm = v1::VmCreate {
-        boot_volume: attached.next(),
-        volumes: attached.collect(),
-        disk_replicas: None,
-        ..import.vm.clone()
-    };
-    let mut command = vm::creation(call, vm)?;
-    (command.spec.image, command.spec.has_blank_disk) = (ImageId::default(), true);
-    *call = call.clone().publishing();
-    call.commit(Command::CreateVm(Box::new(command))).await
-}
-
-/// Gives a clone copies of its source's own security groups in their place, so that a rule for one VM does not open the other.
-async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(), Problem> {
-    let state = call.state.clone();
-    for (original, group) in state.each::<SecurityGroup>().filter(|(group, _)| group.made_for == Some(source))
-    {
-        let users = state.ports_of(clone).filter(|(_, port)| port.groups.contains(&original.id));
-        let ports = users.map(|(port, _)| port.id).collect();
-        let copy = OwnGroup { group: group.clone(), ports, replaces: Some(original.id) };
-        if !copy.ports.is_empty() {
-            let mut step = call.step();
-            step.commit(vm_control::command(clone, VmAction::AddOwnGroup(Box::new(copy)))).await?;
-            call.state = step.state;
-        }
-    }
-    Ok(())
-}
-
-/// Makes the VM's encrypted volumes independent of the images that were uploaded for the import, and deletes those
-/// images. The VM works without this step, so a rejection is only a warning. The step is retried if the city is unavailable.
-async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
-    let (state, mut notes) = (call.state.clone(), Vec::new());
-    for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
-        let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
-        // Skip a snapshot, such as a clone's, which has no file to remove.
-        if image.is_in_replicas() {
-            continue;
-        }
-        let name = &resource.name;
-        notes.push(match release(call, resource.id, image).await {
-            Ok(()) => format!(
-                "Volume {name} copies its data from an image, which is then removed. To wait for that: \
-                 scpctl volume encrypt {name} --wait"
-            ),
-            Err(problem) if problem.status == 503 => return Err(problem),
-            Err(problem) => format!(
-                "warning: image {0} remains ({1}). To remove it: \
-                 scpctl volume encrypt {name} && scpctl image delete {0}",
-                image.name, problem.detail
-            ),
-        });
-    }
-    Ok(notes)
-}
-
-/// Deletes an image that was uploaded for an import. The city keeps it until the volume has all of its data.
-/// Any other image may have other uses, and stays.
-async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(), Problem> {
-    if call.state.spec_of::<Volume>(volume).is_some_and(|it| it.flattening == Flattening::Off) {
-        let change = v1::VolumeChange { encrypt: true, ..v1::VolumeChange::default() };
-        resource::change_as_step::<Volume>(call, &volume.to_string(), change).await?;
-    }
-    if !image.is_deleted {
-        if !view::labels_of(&call.state, Subject::Image(image.id)).contains_key(IMPORT_SOURCE_LABEL) {
-            return Err(Problem::new(Code::BadContent, format!("it has no label {IMPORT_SOURCE_LABEL}")));
-        }
-        call.may(action_for(image.visibility), Scope::Project(image.project))?;
-        call.step().commit(Command::DeleteImage(DeleteImage { id: image.id })).await?;
-        call.state = call.cluster().read(Consistency::Stale).await?.state;
-    }
-    Ok(())
 }

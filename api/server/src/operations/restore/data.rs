@@ -41,7 +41,7 @@ use crate::{
 /// Interval at which the cursor, the offset for resuming the restore, is saved. An interruption repeats at most this much work.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for the volume's head to start. It is longer than the failover of a replica's server.
-pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(600);
+pub(crate) const HEAD_WITHIN: Duration = Duration::from_secs(600);
 /// Restoring a volume fails after this many consecutive tries without progress. Each try starts a new volume head.
 const HEADS_MAX: u32 = 5;
 
@@ -79,7 +79,7 @@ fn image_path(digest: Digest) -> String {
     format!("images/{digest}")
 }
 
-pub(super) fn restores(call: &Call) -> Result<Arc<dyn Restores>, Problem> {
+pub(crate) fn restores(call: &Call) -> Result<Arc<dyn Restores>, Problem> {
     let restores = call.server.shared.options.restores.clone();
     restores.ok_or_else(|| Problem::new(Code::WrongState, "this server cannot read backup targets"))
 }
@@ -165,7 +165,7 @@ pub async fn fill_volume(
 type ReadFrom<'a> = &'a (dyn Fn(u64) -> io::Result<(u64, Extents)> + Sync);
 
 /// Writes the data from `read` into a new or lost volume. `source` identifies that data.
-pub(super) async fn fill_from(
+pub(crate) async fn fill_from(
     run: &mut Run,
     id: ResourceId,
     source: Digest,

@@ -14,12 +14,11 @@
 //! A lost object that has been filled keeps its data after a failure.
 
 mod adapt;
-pub(super) mod city;
 mod create;
 pub mod data;
 mod fill;
 mod load;
-pub(crate) mod proof;
+mod proof;
 mod select;
 mod verify;
 pub(crate) mod volume;
@@ -154,8 +153,7 @@ pub(crate) fn authorize(call: &Call, work: &Workflow) -> Result<(), Problem> {
     call.may(Action::VmManage, Scope::Project(project))
 }
 
-pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    let request: Request = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+pub(super) async fn execute(run: &mut Run, work: &Workflow, request: Request) -> Result<Value, Problem> {
     authorize(&run.call, work)?;
     let outcome = steps(run, &request).await;
     let duration_ms = run.call.cluster().now().since_ms(run.call.made(run.record())?.started_at);

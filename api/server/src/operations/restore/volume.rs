@@ -1,4 +1,4 @@
-//! Operations that restore a volume without a backup target: a new volume from a schedule's folder, or a lost one from a vault.
+//! Writes a backup from a schedule's folder into a new volume.
 
 use std::io;
 
@@ -9,17 +9,13 @@ use scp_cluster::{
     restore::{Extents, VolumeSize},
 };
 use scp_model::{
-    Command, Digest, ImageId, Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
+    Command, ImageId, Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
     app::LastApp,
     command::{Amend, DeleteResource, ImageChange},
     image::Firmware,
-    operation::{BackupReference, Workflow},
     saved::{Restoration, RestoredDetails},
-    vault::VaultVolume,
     volume_snapshot::SnapshotOwner,
 };
-use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use tokio::{
     io::AsyncReadExt,
     time::{Instant, sleep, timeout},
@@ -33,22 +29,11 @@ use crate::{
         backup,
         image::{About, worth_sending},
     },
-    authorize::{Action, Scope},
-    operations::{Run, host, run::STALLED_AFTER, runner::DEBOUNCE, workflow},
+    operations::{Run, host, run::STALLED_AFTER, runner::DEBOUNCE},
     v1::{self, Problem},
 };
 
 const BLOCK_BYTES: u64 = 1 << 20;
-
-/// Restores a schedule's backup into a new volume, and returns a reference to that volume.
-pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    let reference: BackupReference = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
-    let saved = backup::find(&run.call, reference).await?.backup;
-    let id = ResourceId(run.call.made(run.record())?.id.0);
-    let new = NewVolume { id, name: work.name.to_string(), project: run.call.made(work.project)? };
-    into_new_volume(run, reference.schedule, saved, new).await?;
-    Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
-}
 
 /// Whether this operation can write a backup directly into a volume, which is not possible during an upgrade from release 0.3.
 pub(crate) fn can_fill(run: &Run) -> bool {
@@ -101,13 +86,13 @@ async fn firmware(run: &Run, schedule: ResourceId, saved: SavedVolume) -> Result
     Ok(restores(&run.call)?.detect_firmware(&start))
 }
 
-struct NewVolume {
-    id: ResourceId,
-    name: String,
-    project: ProjectId,
+pub(crate) struct NewVolume {
+    pub(crate) id: ResourceId,
+    pub(crate) name: String,
+    pub(crate) project: ProjectId,
 }
 
-async fn into_new_volume(
+pub(crate) async fn into_new_volume(
     run: &mut Run,
     schedule: ResourceId,
     saved: SavedVolume,
@@ -183,21 +168,6 @@ async fn inherit_access_rule(
     };
     run.commit(Command::Amend(Box::new(amend))).await?;
     Ok(())
-}
-
-pub(crate) async fn from_vault(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    run.call.may(Action::TreatyManage, Scope::City)?;
-    let volume: VaultVolume = workflow::open(run.call.cluster(), None, &work.parameters)?;
-    let (id, node) = (volume.record.object, restores(&run.call)?);
-    let size = VolumeSize { size_bytes: volume.size_bytes, data_bytes: volume.data_bytes };
-    let read = move |cursor: u64| {
-        let (node, volume) = (node.clone(), volume.clone());
-        let open = async move { node.read_vault(&volume, cursor).await };
-        io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
-    };
-    run.expect_bytes(size.data_bytes);
-    fill_from(run, id, Digest(Sha256::digest(&work.parameters).into()), size, &read).await?;
-    Ok(Value::Null)
 }
 
 fn has_created(run: &Run, subject: Subject) -> bool {

@@ -14,7 +14,7 @@ use crate::{
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call},
-    operations::{Prefer, workflow},
+    operations::{Steps, kinds::city::recovery::CityRecoverySteps, workflow},
     v1::{self, Problem},
     view::operation as view,
 };
@@ -63,9 +63,9 @@ async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation,
     let name = call.made(call.state.name_of(Subject::City))?.clone();
     let work = Workflow {
         lock: Some(OperationKind::CityRecovery.to_string()),
-        ..workflow::new(call, OperationKind::CityRecovery, Subject::City, name)
+        ..CityRecoverySteps::work(call, Subject::City, name)
     };
-    let refusal = workflow::perform(call, work, &choice, Prefer::RespondAsync).await.err();
+    let refusal = CityRecoverySteps::start(call, work, &choice).await.err();
     if let Some(own) = call.state.operations.get(workflow::id(call)) {
         return Ok(view::operation(call, own));
     }

@@ -9,7 +9,6 @@ mod logins;
 pub(super) mod package;
 mod region;
 pub(crate) mod revert;
-mod rollback;
 mod services;
 pub(super) mod settings;
 pub(super) mod stage;
@@ -34,6 +33,7 @@ use scp_state::{State, limits::TEMPLATE_BYTES_MAX};
 
 use super::{Look, Made, Served};
 use crate::{
+    admission::rollback,
     call::Call,
     invalid::Invalid,
     v1::{self, NewResource},

@@ -7,7 +7,7 @@ use scp_model::{
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     keys::KeyName,
-    operation::{BackupReference, OperationKind, Workflow},
+    operation::{BackupReference, Workflow},
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -19,7 +19,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
-    operations::{Prefer, workflow},
+    operations::{Steps, kinds::volume::restore::VolumeRestoreSteps, workflow},
     v1::{self, Problem},
     view::{self, node_reference},
 };
@@ -259,12 +259,9 @@ pub(crate) async fn restore_scheduled_backup(
     let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     call.may_read(Access::Content, Subject::Resource(key)).await?;
     let (id, lock) = (workflow::id(&call), Some(format!("restore {project} volume {new}")));
-    let work = Workflow {
-        lock,
-        ..workflow::new(&call, OperationKind::VolumeRestore, Subject::Project(project), new)
-    };
+    let work = Workflow { lock, ..VolumeRestoreSteps::work(&call, Subject::Project(project), new) };
     let reference = BackupReference { schedule: key.id, backup };
-    let started = workflow::perform(&mut call, work, &reference, Prefer::RespondAsync).await;
+    let started = VolumeRestoreSteps::start(&mut call, work, &reference).await;
     // Return the error only if no operation was created. An operation that failed immediately reports the
     // error in its own record.
     if call.state.operations.get(id).is_none() {

@@ -20,7 +20,6 @@ mod port;
 pub(crate) mod reverts;
 mod server_group;
 mod share_clients;
-mod steps;
 pub(super) mod trace;
 pub(crate) mod treaty;
 mod volume;
@@ -45,11 +44,6 @@ pub use self::{
     group_rules::{loose_range, parse_rule, rule_view},
     network_settings::mac_text,
 };
-pub(super) use self::{
-    port::{rules, vm_network},
-    steps::{change_as_step, create_as_step},
-    volume::vm_disk,
-};
 use super::former_contents::{self, Replaced};
 pub(super) use crate::admission::resource::actions;
 pub use crate::admission::resource::{Look, Made, Served};
@@ -61,7 +55,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
-    operations::point_in_time,
+    operations::kinds::database::restore as point_in_time,
     page::{ByProject, Filter, NoPhase},
     v1::{self, Problem, ResourceKind},
     view::{annotations_of, labels_of, project_reference},

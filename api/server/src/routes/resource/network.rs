@@ -11,6 +11,7 @@ use scp_state::State;
 use super::{Look, Made, Served, network_settings as settings, reference};
 use crate::{
     Code,
+    admission::network::address,
     authorize::{Action, Scope},
     call::Call,
     invalid::Invalid,
@@ -79,8 +80,7 @@ impl Served for Subnet {
     }
 
     fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
-        let gateway =
-            body.gateway.as_deref().and_then(|text| invalid.take("gateway", settings::address(text)));
+        let gateway = body.gateway.as_deref().and_then(|text| invalid.take("gateway", address(text)));
         let options = settings::subnet(self.options.clone(), &body.settings, invalid);
         Some(Spec::Subnet(Self { gateway: gateway.or(self.gateway), options, ..*self }))
     }

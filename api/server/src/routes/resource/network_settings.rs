@@ -1,6 +1,6 @@
 //! Converts the settings of networks, subnets, routers and ports between requests, responses and specs.
 
-use std::{fmt::Display, net::IpAddr};
+use std::fmt::Display;
 
 use scp_model::{
     Kind,
@@ -13,21 +13,11 @@ use scp_model::{
 use scp_state::State;
 
 use super::{Look, reference};
-use crate::{invalid::Invalid, v1};
-
-pub(super) fn address(text: &str) -> Result<IpAddr, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is not an address"))
-}
-
-/// Parses a MAC address such as `02:00:00:00:00:01`, also with dashes.
-pub(super) fn mac(text: &str) -> Result<Mac, String> {
-    let bytes = text
-        .trim()
-        .split([':', '-'])
-        .map(|byte| u8::from_str_radix(byte, 16).ok().filter(|_| byte.len() == 2));
-    let bytes = bytes.collect::<Option<Vec<u8>>>().and_then(|bytes| Mac::try_from(bytes).ok());
-    bytes.ok_or_else(|| format!("{text:?} is not a hardware address, as 02:00:00:00:00:01 is"))
-}
+use crate::{
+    admission::network::{address, mac},
+    invalid::Invalid,
+    v1,
+};
 
 pub fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")

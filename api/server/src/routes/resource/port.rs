@@ -1,56 +1,27 @@
-//! Routes for security groups and ports, and the network setup of a new VM.
+//! Routes for security groups and ports.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, ResourceId, ResourceKey,
+    Kind, ResourceKey,
     network::{
-        IpRange,
         node::{Protocol, Rule, Source},
-        rule::{GroupRule, IpFamily, RuleDirection},
-        spec::{self, FloatingIp, Network, NewPort, NewPortId, Port, Public, SecurityGroup, VmNetwork},
+        rule::{GroupRule, RuleDirection},
+        spec::{FloatingIp, Network, Port, SecurityGroup},
     },
     resource::{Resource, Spec},
 };
 use scp_state::{State, resources::rules::all_rules};
 
 use super::{
-    Look, Made, Served, group_rules, network_settings as settings,
-    network_settings::{mac, mac_text},
-    reference, vm_reference,
+    Look, Made, Served, group_rules, network_settings as settings, network_settings::mac_text, reference,
+    vm_reference,
 };
 use crate::{
+    admission::network::{addresses, everybody, groups, mac, rules},
     invalid::Invalid,
     v1::{self, NewResource},
 };
-
-fn everybody() -> [IpRange; 2] {
-    IpFamily::BOTH.map(IpFamily::everything)
-}
-
-/// Parses security rules. A rule for all sources becomes two rules, one for each address family.
-pub(crate) fn rules(
-    look: &Look<'_>,
-    field: &str,
-    asked: &[v1::SecurityRule],
-    invalid: &mut Invalid,
-) -> Option<BTreeSet<Rule>> {
-    let mut rules = BTreeSet::new();
-    for rule in asked {
-        let protocol = invalid.take(field, spec::protocol(&rule.allow));
-        let sources = match rule.from.as_deref().map(str::trim) {
-            None | Some("" | "any" | "anywhere") => everybody().map(Source::Range).to_vec(),
-            // Treat the source as an address range if it contains a slash or a colon, or parses as an IP
-            // address. Anything else names a security group.
-            Some(text) if text.contains(['/', ':']) || text.parse::<IpAddr>().is_ok() => {
-                vec![Source::Range(invalid.take(field, text.parse::<IpRange>())?)]
-            }
-            Some(text) => vec![Source::Group(invalid.take(field, look.find(Kind::SecurityGroup, text))?)],
-        };
-        rules.extend(sources.into_iter().filter_map(|from| Some(Rule { protocol: protocol?, from })));
-    }
-    Some(rules)
-}
 
 pub(super) fn protocol_text(protocol: Protocol) -> String {
     let ports = |word: &str, first: u16, last: u16| match (first, last) {
@@ -157,19 +128,6 @@ impl Made for SecurityGroup {
     }
 }
 
-fn groups(
-    look: &Look<'_>,
-    field: &str,
-    names: &[String],
-    invalid: &mut Invalid,
-) -> Option<BTreeSet<ResourceId>> {
-    names.iter().map(|text| invalid.take(field, look.find(Kind::SecurityGroup, text))).collect()
-}
-
-fn addresses(field: &str, texts: &[String], invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {
-    texts.iter().map(|text| invalid.take(field, settings::address(text))).collect()
-}
-
 impl Served for Port {
     type View = v1::Port;
     type Create = v1::PortCreate;
@@ -224,37 +182,4 @@ impl Made for Port {
         port.options.has_no_port_security = is_open && port.groups.is_empty();
         Some(Spec::Port(settings::port(port, look, &body.settings, invalid)))
     }
-}
-
-/// How a new VM is connected.
-pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Invalid) -> Option<VmNetwork> {
-    let ports = body.ports.iter().map(|port| {
-        if let Some(text) = &port.port {
-            let is_alone = *port == v1::VmPort { port: Some(text.clone()), ..v1::VmPort::default() };
-            invalid.check(is_alone, "ports", "an existing port has its own network, addresses and groups");
-            let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
-            return Some(NewPort { id, ..NewPort::default() });
-        }
-        let network =
-            port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
-        let addresses = addresses("ports", &port.addresses, invalid)?;
-        let groups = match &port.security_groups {
-            None => None,
-            Some(names) => Some(groups(look, "ports", names, invalid)?),
-        };
-        let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
-        let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
-        let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
-        Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
-    });
-    let ports = ports.collect::<Option<Vec<_>>>()?;
-    let allow = rules(look, "allow", &body.allow, invalid)?;
-    let public = match (body.public, body.external_network.as_deref()) {
-        (false, None) => None,
-        (true, None) => Some(Public::Any),
-        (_, Some(text)) => {
-            Some(Public::Of(invalid.take("external_network", look.find(Kind::ExternalNetwork, text))?))
-        }
-    };
-    Some(VmNetwork { ports, allow, public })
 }

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use scp_cluster::Consistency;
-use scp_model::{ResourceId, Unit, volume_snapshot::RevertFault};
-use scp_state::State;
+use scp_model::ResourceId;
 use tokio::time::{Instant, sleep};
 
-use crate::{Code, call::Call, v1::Problem};
+use crate::{admission::revert::have_not_failed, call::Call, v1::Problem};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait, which is below the ten seconds after which a client retries its request.
@@ -27,32 +26,4 @@ pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), 
         sleep(POLL_INTERVAL).await;
         call.state = call.cluster().read(Consistency::Stale).await?.state;
     }
-}
-
-pub(crate) fn have_not_failed(state: &State, volumes: &[ResourceId]) -> Result<(), Problem> {
-    let fault_of = |id: ResourceId| state.storage.volumes.get(&id).and_then(|it| it.revert_fault);
-    let Some((volume, fault)) = volumes.iter().find_map(|id| fault_of(*id).map(|fault| (*id, fault))) else {
-        return Ok(());
-    };
-    // List all failed volumes: a failed check marks every volume of the revert, and the state does not record
-    // which one caused it.
-    let failed = volumes.iter().copied().filter(|id| fault_of(*id).is_some());
-    let names: Vec<String> =
-        failed.filter_map(|id| state.name_of(Unit::Replica(id).subject()).map(ToString::to_string)).collect();
-    let noun = if names.len() > 1 { "volumes" } else { "volume" };
-    let outcome = if state.is_reverting(volume) {
-        "is incomplete, and continues when it can"
-    } else {
-        "has failed, and has changed nothing"
-    };
-    let (why, remedy) = match fault {
-        RevertFault::NoSpace => (
-            "a replica's disk needs free space for twice the data that has changed",
-            "Free some space: scpctl storage list",
-        ),
-        RevertFault::Unreachable => ("a snapshot or a replica cannot be reached", "See why: scpctl status"),
-    };
-    Err(Problem::new(Code::WrongState, format!("the revert of {noun} {} {outcome}", names.join(", ")))
-        .reason(why)
-        .remedy(remedy))
 }

@@ -1,4 +1,4 @@
-//! Routes for volumes, and the storage of a new VM's disk.
+//! Routes for volumes.
 
 use axum::extract::Path;
 use scp_cluster::{
@@ -10,7 +10,7 @@ use scp_model::{
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm_snapshot::SnapshotPart,
-    volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, VmDisk, Volume},
+    volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
 };
 use scp_state::State;
 
@@ -21,7 +21,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable},
-    operations::{download::renewing, restore::volume::holder_of},
+    operations::{kinds::project::download::renewing, restore::volume::holder_of},
     v1::{self, NewResource, Problem},
     view::{encryption, last_app, node_reference},
 };
@@ -370,17 +370,4 @@ pub(crate) async fn compare_replicas(
         return call.ok(&skipped);
     };
     call.ok(&v1::ReplicaDifferences { offsets, next_offset, skipped: false })
-}
-
-/// Parses the storage options of a new VM's disk.
-pub(crate) fn vm_disk(body: &v1::VmCreate, invalid: &mut Invalid) -> VmDisk {
-    invalid.check(
-        !(body.ephemeral_disk && body.disk_replicas.is_some()),
-        "disk_replicas",
-        "an ephemeral disk has none",
-    );
-    match body.ephemeral_disk {
-        true => VmDisk::Ephemeral,
-        false => VmDisk::Volume { replicas: body.disk_replicas.unwrap_or(REPLICAS) },
-    }
 }

@@ -32,7 +32,11 @@ use crate::{
     body::Body,
     call::{Answer, Call, derived},
     invalid::{Invalid, valid},
-    operations::{self, Prefer, files, workflow},
+    operations::{
+        self, Prefer, files,
+        kinds::request::{admit, attach_files},
+        workflow,
+    },
     problem::Code,
     reader::jobs::Job,
     routes::image::About,
@@ -83,8 +87,8 @@ pub(crate) async fn deploy_package(
         call.renew(Consistency::Stale).await?;
     }
     let mut request = Request::Push(push);
-    let mut work = workflow::admit(&call, &mut request)?.work;
-    workflow::attach_files(&call, &mut request, &mut work)?;
+    let mut work = admit(&call, &mut request)?.work;
+    attach_files(&call, &mut request, &mut work)?;
     if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
         return Ok(accepted);
     }

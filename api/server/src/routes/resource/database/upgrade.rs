@@ -8,7 +8,7 @@ use scp_model::{
         Database, DatabaseStatus, Engine,
         upgrade::{Upgrade, UpgradePhase},
     },
-    operation::{OperationKind, Workflow},
+    operation::Workflow,
     root::{Recipe, Software},
 };
 use scp_state::State;
@@ -18,7 +18,7 @@ use crate::{
     authorize::Action,
     body::{Body, Params},
     call::{Answer, Call},
-    operations::{Prefer, workflow},
+    operations::{Steps, kinds::database::upgrade::DatabaseUpgradeSteps, workflow},
     v1::{self, Problem},
 };
 
@@ -90,14 +90,10 @@ pub(crate) async fn upgrade_database(
     if call.state.operations.get(id).is_none() {
         call.needs_level(Level::FOURTH)?;
         call.try_out(Command::StepDatabase(Box::new(order.clone())))?;
-        let work = workflow::new(
-            &call,
-            OperationKind::DatabaseUpgrade,
-            Subject::Resource(database.key()),
-            database.name.clone(),
-        );
+        let work =
+            DatabaseUpgradeSteps::work(&call, Subject::Resource(database.key()), database.name.clone());
         let work = Workflow { lock: Some(format!("upgrade {}", order.database)), ..work };
-        workflow::perform(&mut call, work, &order, Prefer::RespondAsync).await?;
+        DatabaseUpgradeSteps::start(&mut call, work, &order).await?;
     }
     let operation = call.made(call.state.operations.get(id))?;
     call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))

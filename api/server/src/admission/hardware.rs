@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Applies a hardware change. `drive` is the VM's current CD drive.
-pub(super) fn change(
+pub(crate) fn change(
     state: &State,
     project: ProjectId,
     drive: CdDrive,

@@ -5,6 +5,7 @@
 
 use std::mem::take;
 
+use async_trait::async_trait;
 use scp_model::{
     Command, Kind, Level, OperationId, Rejection, ResourceKey, Subject,
     command::CreateResource,
@@ -16,16 +17,16 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Prefer, Run, restore_database::await_start, workflow};
 use crate::{
     Code,
     authorize::{Action, Scope},
     call::Call,
+    operations::{self, Prefer, Run, Steps, restore_database::await_start, workflow},
     v1::Problem,
 };
 
 #[derive(Serialize, Deserialize)]
-struct Parameters {
+pub(crate) struct Parameters {
     create: CreateResource,
     labels: LabelChanges,
     protects: bool,
@@ -55,29 +56,36 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
         // which opens the approval request.
         let refusal = call.try_out(Command::CreateResource(Box::new(create.clone()))).err();
         refusal.filter(|it| it.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
-        let mut work = workflow::new(call, OperationKind::DatabaseRestore, subject, create.name.clone());
+        let mut work = DatabaseRestoreSteps::work(call, subject, create.name.clone());
         let parameters =
             Parameters { create, labels: take(&mut call.labels), protects: take(&mut call.protects) };
         work.parameters = workflow::seal(call.cluster(), work.project, &parameters).await?;
-        super::perform(call, id, Work::Workflow(work), Prefer::RespondAsync).await?;
+        operations::perform(call, id, Work::Workflow(work), Prefer::RespondAsync).await?;
     }
-    super::join_until(call, id, Prefer::Wait, Some(database)).await.map(drop)
+    operations::join_until(call, id, Prefer::Wait, Some(database)).await.map(drop)
 }
 
-pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
-    let Parameters { create, labels, protects } =
-        workflow::open(run.call.cluster(), work.project, &work.parameters)?;
-    let database = create.id;
-    if run.record().is_none_or(|it| it.created.is_empty()) {
-        (run.call.labels, run.call.protects) = (labels, protects);
-        run.commit(Command::CreateResource(Box::new(create))).await?;
-        run.say(format!("Created database {}.", work.name));
-    }
-    match await_start(run, database).await {
-        // Fail only if the operation is not published. Once it is, the database has served clients, so the
-        // restore succeeded even if the database was deleted since.
-        Err(problem) if run.record().is_none_or(|it| !it.is_published) => Err(problem),
-        Ok(()) | Err(_) => Ok(Value::Null),
+pub(crate) struct DatabaseRestoreSteps;
+
+#[async_trait]
+impl Steps for DatabaseRestoreSteps {
+    const KIND: OperationKind = OperationKind::DatabaseRestore;
+    type Parameters = Parameters;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
+        let Parameters { create, labels, protects } = Self::parameters(run, work)?;
+        let database = create.id;
+        if run.record().is_none_or(|it| it.created.is_empty()) {
+            (run.call.labels, run.call.protects) = (labels, protects);
+            run.commit(Command::CreateResource(Box::new(create))).await?;
+            run.say(format!("Created database {}.", work.name));
+        }
+        match await_start(run, database).await {
+            // Fail only if the operation is not published. Once it is, the database has served clients, so the
+            // restore succeeded even if the database was deleted since.
+            Err(problem) if run.record().is_none_or(|it| !it.is_published) => Err(problem),
+            Ok(()) | Err(_) => Ok(Value::Null),
+        }
     }
 }

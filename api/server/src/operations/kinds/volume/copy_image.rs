@@ -9,10 +9,6 @@ use scp_model::{
     volume_snapshot::SnapshotOwner,
 };
 
-use super::{
-    Run, pull,
-    restore::volume::{as_snapshot, can_fill},
-};
 use crate::{
     admission::{
         backup,
@@ -20,11 +16,15 @@ use crate::{
     },
     authorize::Scope,
     call::Call,
+    operations::{
+        Run, pull,
+        restore::volume::{as_snapshot, can_fill},
+    },
     upload::{Format, NewFile, store},
     v1::Problem,
 };
 
-pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Problem> {
+pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Problem> {
     run.call.may(action_for(work.visibility), Scope::Project(work.project))?;
     let CopyImage { image: id, project, visibility, .. } = *work;
     let needs_file = work.is_standalone || work.firmware.is_some() || visibility == Visibility::Public;

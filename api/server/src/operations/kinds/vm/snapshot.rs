@@ -14,15 +14,15 @@ use scp_model::{
     volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
 
-use super::{
-    Run,
-    restore::volume::{as_snapshot, can_fill},
-};
 use crate::{
     admission::{
         backup,
         image::{About, copy_keeps_policy, worth_sending},
         may_snapshot,
+    },
+    operations::{
+        Run,
+        restore::volume::{as_snapshot, can_fill},
     },
     upload::{Format, NewFile, store},
     v1::Problem,
@@ -43,7 +43,7 @@ struct Disk {
     contents: BoxFuture<'static, Result<ByteStream, ClusterError>>,
 }
 
-pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Problem> {
+pub(crate) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Problem> {
     may_snapshot(&run.call, work.project)?;
     let Taken { at: taken_at, consistency, disks } = match work.backup {
         Some(backup) if can_fill(run) => return Box::pin(restore(run, work, backup)).await,

@@ -15,10 +15,11 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use scp_model::{
     Command, NodeId, Subject,
     backup_target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
-    operation::{OperationProgress, OperationUpdate, Workflow},
+    operation::{OperationKind, OperationProgress, OperationUpdate, Workflow},
 };
 use scp_state::{
     State,
@@ -28,11 +29,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::object::Reader;
-use super::data::{is_temporary, renew};
 use crate::{
     Code,
     authorize::{Action, Scope},
-    operations::{POLL_INTERVAL, Run, workflow},
+    operations::{
+        POLL_INTERVAL, Run, Steps,
+        restore::data::{is_temporary, renew},
+    },
     v1::{Problem, Time},
 };
 
@@ -77,23 +80,31 @@ struct Recovery<'a> {
     postponed: BTreeMap<Subject, (Instant, String)>,
 }
 
-pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-    run.call.may(Action::BackupManage, Scope::City)?;
-    let choice: RecoveryChoice = workflow::open(run.call.cluster(), None, &work.parameters)?;
-    let saved = run.record().and_then(|it| it.checkpoints.get(FAILED));
-    let failed: Vec<(Subject, String)> =
-        saved.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
-    let mut recovery = Recovery {
-        run,
-        choice,
-        reader: Reader::default(),
-        failed: failed.into_iter().collect(),
-        done: BTreeSet::new(),
-        postponed: BTreeMap::new(),
-    };
-    recovery.restore_all().await?;
-    let Recovery { run, choice, failed, .. } = recovery;
-    report::conclude(run, &choice, &failed).await.map(|()| Value::Null)
+pub(crate) struct CityRecoverySteps;
+
+#[async_trait]
+impl Steps for CityRecoverySteps {
+    const KIND: OperationKind = OperationKind::CityRecovery;
+    type Parameters = RecoveryChoice;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        run.call.may(Action::BackupManage, Scope::City)?;
+        let choice = Self::parameters(run, work)?;
+        let saved = run.record().and_then(|it| it.checkpoints.get(FAILED));
+        let failed: Vec<(Subject, String)> =
+            saved.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+        let mut recovery = Recovery {
+            run,
+            choice,
+            reader: Reader::default(),
+            failed: failed.into_iter().collect(),
+            done: BTreeSet::new(),
+            postponed: BTreeMap::new(),
+        };
+        recovery.restore_all().await?;
+        let Recovery { run, choice, failed, .. } = recovery;
+        report::conclude(run, &choice, &failed).await.map(|()| Value::Null)
+    }
 }
 
 /// Shows why the operation waits, instead of its progress.

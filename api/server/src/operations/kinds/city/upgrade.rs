@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::FutureExt;
 use scp_client::client::{Client, ClientError};
 use scp_cluster::{
@@ -31,9 +32,9 @@ use scp_workflow::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, Run, Runner, workflow};
 use crate::{
     call::Call,
+    operations::{POLL_INTERVAL, Run, Runner, Steps},
     v1::{self, CityUpgrade, Problem},
 };
 
@@ -42,12 +43,25 @@ const SERVICES_WITHIN_S: u32 = 300;
 /// Precedes each warning in a server's summary of its preparation, for example about held packages.
 const WARNING: &str = "; warning: ";
 
+pub(crate) struct CityUpgradeSteps;
+
+#[async_trait]
+impl Steps for CityUpgradeSteps {
+    const KIND: OperationKind = OperationKind::CityUpgrade;
+    type Parameters = CityUpgrade;
+
+    async fn run(run: &mut Run, work: &Workflow) -> std::result::Result<Value, Problem> {
+        let request = Self::parameters(run, work)?;
+        Ok(steps(run, work, request).await?)
+    }
+}
+
 pub(crate) fn admit(call: &Call) -> Result<Workflow> {
     all_are_up(call)?;
     let name = Name::new("servers").expect("it is a valid name");
     Ok(Workflow {
-        lock: Some(super::restart::LOCK.into()),
-        ..workflow::new(call, OperationKind::CityUpgrade, Subject::City, name)
+        lock: Some(super::node_restart::LOCK.into()),
+        ..CityUpgradeSteps::work(call, Subject::City, name)
     })
 }
 
@@ -62,8 +76,7 @@ fn all_are_up(call: &Call) -> Result<()> {
         .remedy(format!("bring it back or remove it. See why it is down: scpctl node explain {name}")))
 }
 
-pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value> {
-    let request: CityUpgrade = workflow::open(run.call.cluster(), None, &work.parameters)?;
+async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<Value> {
     // Resume from the checkpoint, if any. It lists the servers that remain to be upgraded, starting with the one in progress.
     let saved = run.record().and_then(|it| it.checkpoints.get(STAGE)).cloned();
     let mut is_started = saved.is_some();

@@ -4,11 +4,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use async_trait::async_trait;
 use futures::StreamExt;
 use scp_cluster::{ByteStream, Consistency};
 use scp_model::{
     Actor, ImageId, Kind, OperationId, Proposal, RequestId, ResourceId, ResourceKey, Subject,
-    operation::{OperationChange, OperationUpdate, RELEASED, RENEWED, Workflow},
+    operation::{OperationChange, OperationKind, OperationUpdate, RELEASED, RENEWED, Workflow},
     volume::Volume,
     volume_snapshot::SnapshotOwner,
 };
@@ -17,15 +18,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::{
-    POLL_INTERVAL, Run,
-    run::persist,
-    workflow::{open, seal},
-};
 use crate::{
     Code,
     authorize::{Action, Scope},
     call::Call,
+    operations::{POLL_INTERVAL, Run, Steps, run::persist, workflow::seal},
     v1::Problem,
 };
 
@@ -44,41 +41,50 @@ pub(crate) struct Plan {
     pub(crate) resumes: Vec<ImageId>,
 }
 
-pub(super) async fn steps(run: &Run, work: &Workflow) -> Result<Value, Problem> {
-    run.call.may(Action::GrantManage, work.project.map_or(Scope::City, Scope::Project))?;
-    let (record, cluster) = (run.call.made(run.record())?, run.call.cluster());
-    if !record.checkpoints.contains_key(READY) {
-        let plan: Plan = open(cluster, work.project, &work.parameters)?;
-        for id in plan.resumes {
-            run.update(OperationUpdate::KeepSnapshot(id)).await?;
+pub(crate) struct ExportDownloadSteps;
+
+#[async_trait]
+impl Steps for ExportDownloadSteps {
+    const KIND: OperationKind = OperationKind::ExportDownload;
+    type Parameters = Plan;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        run.call.may(Action::GrantManage, work.project.map_or(Scope::City, Scope::Project))?;
+        let (record, cluster) = (run.call.made(run.record())?, run.call.cluster());
+        if !record.checkpoints.contains_key(READY) {
+            let plan = Self::parameters(run, work)?;
+            for id in plan.resumes {
+                run.update(OperationUpdate::KeepSnapshot(id)).await?;
+            }
+            take_snapshots(run, record.id, &plan.volumes).await?;
+            // Commit the snapshot warnings before the `READY` checkpoint, so that a client connected to another
+            // server sees them. Ignore a failure, because they are only informational.
+            let report = run.live.borrow().report.clone();
+            let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
+            run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
         }
-        take_snapshots(run, record.id, &plan.volumes).await?;
-        // Commit the snapshot warnings before the `READY` checkpoint, so that a client connected to another
-        // server sees them. Ignore a failure, because they are only informational.
-        let report = run.live.borrow().report.clone();
-        let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
-        run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
-    }
-    run.live
-        .send_modify(|it| it.report.waiting_for = Some("its client has not downloaded all files yet".into()));
-    let (mut renewal, mut silent_polls) = (None, 0);
-    while silent_polls < LEASE_POLLS {
-        let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
-        let state = persist(&run.live, read).await?.state;
-        let checkpoints = &run.call.made(state.operations.get(record.id))?.checkpoints;
-        if checkpoints.contains_key(RELEASED) {
-            return Ok(Value::Null);
+        run.live.send_modify(|it| {
+            it.report.waiting_for = Some("its client has not downloaded all files yet".into())
+        });
+        let (mut renewal, mut silent_polls) = (None, 0);
+        while silent_polls < LEASE_POLLS {
+            let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
+            let state = persist(&run.live, read).await?.state;
+            let checkpoints = &run.call.made(state.operations.get(record.id))?.checkpoints;
+            if checkpoints.contains_key(RELEASED) {
+                return Ok(Value::Null);
+            }
+            let newest = checkpoints.get(RENEWED).cloned();
+            silent_polls = if newest == renewal { silent_polls + 1 } else { 0 };
+            renewal = newest;
+            sleep(POLL_INTERVAL).await;
         }
-        let newest = checkpoints.get(RENEWED).cloned();
-        silent_polls = if newest == renewal { silent_polls + 1 } else { 0 };
-        renewal = newest;
-        sleep(POLL_INTERVAL).await;
+        Err(Problem::new(
+            Code::WrongState,
+            "the export's client was silent for an hour, so its snapshots are deleted",
+        )
+        .remedy("Repeat the export, with the same directory."))
     }
-    Err(Problem::new(
-        Code::WrongState,
-        "the export's client was silent for an hour, so its snapshots are deleted",
-    )
-    .remedy("Repeat the export, with the same directory."))
 }
 
 /// Wraps a snapshot's byte stream so that it renews the download's lease while data flows. The client may be

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_trait::async_trait;
 use scp_cluster::{
     ClusterError, LeftVms,
     requests::{GetBootId, QUICK, RebootOnce},
@@ -15,28 +16,41 @@ use scp_model::{
     operation::{OperationKind, OperationUpdate, Workflow},
 };
 use scp_workflow::{
-    Error, Host,
+    Error, Host, Request,
     restart::{NodeRestart, may_restart},
     wait::until,
 };
+use serde_json::Value;
 
-use super::{Run, workflow};
 use crate::{
     authorize::{Action, Scope},
     call::Call,
+    operations::{Run, Steps, kinds::request, workflow},
     v1::{self, Problem},
 };
 
 /// Maximum age of a node's last gossip message. A node that has rejoined gossips every two seconds.
 const HEARD_WITHIN_MS: u64 = 5000;
 /// One lock for all servers, because two concurrent restarts could take down the quorum, or both replicas of a volume.
-pub(super) const LOCK: &str = "node restart";
+pub(crate) const LOCK: &str = "node restart";
 
-pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
+pub(crate) struct NodeRestartSteps;
+
+#[async_trait]
+impl Steps for NodeRestartSteps {
+    const KIND: OperationKind = OperationKind::NodeRestart;
+    type Parameters = Request;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        let parameters = Self::parameters(run, work)?;
+        request::run(run, work, &parameters).await
+    }
+}
+
+pub(crate) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
     let node = find(call, &restart.node)?;
     restart.node = node.id.to_string();
-    let work =
-        workflow::new(call, OperationKind::NodeRestart, Subject::Node(node.id), node.profile.name.clone());
+    let work = NodeRestartSteps::work(call, Subject::Node(node.id), node.profile.name.clone());
     Ok(Workflow { lock: Some(LOCK.into()), ..work })
 }
 
@@ -45,7 +59,7 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Node, Problem> {
     call.state.find_node(text).ok_or_else(|| Problem::not_found("node", text))
 }
 
-pub(super) async fn reboot(
+pub(crate) async fn reboot(
     run: &Run,
     host: &dyn Host,
     server: &v1::Node,

@@ -11,7 +11,7 @@ use scp_package::push::publishes_written_files;
 use scp_state::{State, apps::AppRecord};
 
 /// The template after a rollback to a release; 0 stands for the previous one.
-pub(super) fn template(state: &State, app: &App, number: u64) -> Result<Template, String> {
+pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template, String> {
     let key = app.site.subdomain.as_ref().and_then(|label| state.derived.resources.subdomains.get(label));
     let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
     let (number, template) = choose(state, record, &app.template, number)?;
@@ -53,7 +53,7 @@ fn choose(
     })
 }
 
-pub(super) fn restored(state: &State, now: &Template, release: &Release) -> Template {
+pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Template {
     let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
     let mut template = Template { package, program, env, origin, ..now.clone() };
     let is_mounted = |path: &str| now.mounts.iter().any(|it| it.path == path);

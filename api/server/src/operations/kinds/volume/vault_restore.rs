@@ -1,0 +1,46 @@
+//! Restores a lost volume from a partner's vault in the format of release 0.3.
+
+use std::io;
+
+use async_trait::async_trait;
+use futures::{FutureExt, StreamExt, TryFutureExt};
+use scp_cluster::restore::VolumeSize;
+use scp_model::{
+    Digest,
+    operation::{OperationKind, Workflow},
+    vault::VaultVolume,
+};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    authorize::{Action, Scope},
+    operations::{
+        Run, Steps,
+        restore::data::{fill_from, restores},
+    },
+    v1::Problem,
+};
+
+pub(crate) struct VaultRestoreSteps;
+
+#[async_trait]
+impl Steps for VaultRestoreSteps {
+    const KIND: OperationKind = OperationKind::VaultRestore;
+    type Parameters = VaultVolume;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        run.call.may(Action::TreatyManage, Scope::City)?;
+        let volume = Self::parameters(run, work)?;
+        let (id, node) = (volume.record.object, restores(&run.call)?);
+        let size = VolumeSize { size_bytes: volume.size_bytes, data_bytes: volume.data_bytes };
+        let read = move |cursor: u64| {
+            let (node, volume) = (node.clone(), volume.clone());
+            let open = async move { node.read_vault(&volume, cursor).await };
+            io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
+        };
+        run.expect_bytes(size.data_bytes);
+        fill_from(run, id, Digest(Sha256::digest(&work.parameters).into()), size, &read).await?;
+        Ok(Value::Null)
+    }
+}

@@ -5,7 +5,21 @@
 //! ```
 //! The server validates requests and converts them to commands; `control/state/` decides the effect of a command.
 
-pub mod server;
+use std::sync::Arc;
 
-pub use scp_client::{client, health, input, local, signed, v1};
-pub use scp_cluster::{self as cluster, audit, full_disks, history, probe, requests, server_health, vault};
+use axum::Router;
+use scp_cluster::Cluster;
+use scp_server::Options;
+
+/// One node's API: a router for the network and one for the local socket, which share the same limits.
+pub type Api = scp_server::Api<scp_openstack::OpenStack>;
+
+/// The API of a node, for its HTTPS listener.
+pub fn router(cluster: Arc<dyn Cluster>, options: Options) -> Router {
+    Api::new(cluster, options).router()
+}
+
+/// The API of a node, for its local socket.
+pub fn router_local(cluster: Arc<dyn Cluster>, options: Options) -> Router {
+    Api::new(cluster, options).router_local()
+}

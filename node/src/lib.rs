@@ -16,40 +16,18 @@
 //! | `server_health/` | Checks the server's disks and hardware. |
 //! | `history/` | Samples the load of the server and its workloads, and keeps a week of it. |
 //!
-//! The state, the scheduler and the agent (`control/`) decide what is to be done. Each module is exported at the root of
-//! the crate, and code names it by that path.
+//! The state, the scheduler and the agent (`control/`) decide what is to be done.
 
 pub mod alerts;
 pub mod audit;
 pub mod backups;
-mod consensus;
-mod federation;
+pub mod consensus;
+pub mod federation;
 pub mod history;
-mod identity;
-mod listeners;
+pub mod identity;
+pub mod listeners;
 mod outbound;
-mod peers;
+pub mod peers;
 mod server_health;
-mod startup;
-mod workloads;
-
-pub use consensus::{
-    backup, city_clock, freshness, full_disks, leader, machine, membership, network, outage,
-    proposal_batcher, proposer, recovery,
-};
-pub use federation::{cities, treaty, vault};
-pub use identity::{
-    admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server,
-    secrets,
-};
-pub use listeners::{cluster_access, local, serve};
-pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
-pub use startup::{addresses, config, core, daemon, member, private_files, release, server, services};
-pub use workloads::{
-    agent_loop, apps, chunks, databases, metadata, networks, probes, reboot, scrub, shutdown, vm_capture,
-    volume_backups, volume_capture,
-};
-
-use identity::{erase, succession};
-use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, jobs, leftovers, snapshots, upgrade, volumes};
+pub mod startup;
+pub mod workloads;

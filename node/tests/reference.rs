@@ -4,7 +4,7 @@
 mod render;
 
 use clap::CommandFactory;
-use scp_node::config::Flags;
+use scp_node::startup::config::Flags;
 
 #[test]
 fn the_reference_of_scpd_is_current() {

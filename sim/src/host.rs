@@ -15,14 +15,16 @@ use std::{
 
 use axum::Router;
 use bytes::Bytes;
-use scp_api::cluster::Cluster;
+use scp_cluster::Cluster;
 use scp_mesh::{
     CityKey, Clock, Identity, IdentityDirectory, Lane, Members, Mesh, NodeKey, Service, Transport,
 };
 use scp_model::{Name, NodeId};
 use scp_node::{
-    city_clock::CityClock, core::Core, follow::SetAddress, release::Release, second_server::Listens,
-    service::NodeService,
+    consensus::city_clock::CityClock,
+    identity::second_server::Listens,
+    peers::{follow::SetAddress, service::NodeService},
+    startup::{core::Core, release::Release},
 };
 use scp_raft::{
     Status,

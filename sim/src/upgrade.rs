@@ -4,7 +4,7 @@
 //! levels, and some commands are new in the newer one. The older release must never receive data that it cannot read.
 
 use scp_model::{Command, Level};
-use scp_node::release::Release;
+use scp_node::startup::release::Release;
 use scp_raft::sim::Loss;
 
 use crate::{checks::Violation, city::SimulatedCity, entropy::SplitMix, host::Host};

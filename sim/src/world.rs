@@ -12,7 +12,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
-use scp_api::cluster::ByteStream;
+use scp_cluster::ByteStream;
 use scp_drivers::{
     Clock, Driver, DriverError,
     connections::Unconnected,
@@ -26,7 +26,7 @@ use scp_model::{
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::OpSubject,
 };
-use scp_node::chunks::{Engines, ImageStore};
+use scp_node::workloads::chunks::{Engines, ImageStore};
 use scp_state::State;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;

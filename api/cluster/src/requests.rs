@@ -1,7 +1,7 @@
 //! Typed requests to one node of the city. The API sends them with [`Cluster::call`](crate::Cluster).
 //!
-//! To add one, declare it below with the next free tag. `scp_node::service` then does not compile until it answers it. Requests
-//! that only nodes send are declared with the same macro in `scp_node::wire`; both lists share one range of tags.
+//! To add one, declare it below with the next free tag. `scp_node::peers::service` then does not compile until it answers it. Requests
+//! that only nodes send are declared with the same macro in `scp_node::peers::wire`; both lists share one range of tags.
 //!
 //! ```text
 //! request:  | tag u32 | its fields |        reply:  | its reply type |

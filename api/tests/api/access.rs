@@ -2,7 +2,7 @@
 
 use axum::http::{Method, StatusCode};
 use proptest::prelude::*;
-use scp_api::cluster::Consensus;
+use scp_cluster::Consensus;
 use serde_json::json;
 
 use crate::city::{FakeCity, PASSWORD};
@@ -11,7 +11,7 @@ use crate::city::{FakeCity, PASSWORD};
 async fn a_password_gives_a_token_and_the_token_says_who_one_is() {
     let city = FakeCity::new().await;
     let token = city.login("member", PASSWORD).await.ok();
-    assert_eq!(token["token"].as_str().expect("text").len(), scp_api::server::TOKEN_CHARACTERS);
+    assert_eq!(token["token"].as_str().expect("text").len(), scp_server::TOKEN_CHARACTERS);
     let me = city.get("member", "/v1/whoami").await.ok();
     assert_eq!(me["name"], "member");
     assert_eq!(me["grants"][0]["role"], "member");

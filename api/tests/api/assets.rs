@@ -1,7 +1,7 @@
 //! The console's files, the headers that restrict browsers, and the console's host name.
 
 use axum::http::Method;
-use scp_api::server::Bundle;
+use scp_server::Bundle;
 use serde_json::json;
 
 use crate::{ask::Reply, city::FakeCity};

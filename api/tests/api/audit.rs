@@ -1,7 +1,7 @@
 //! Tests of access control for the audit log.
 
 use axum::http::Method;
-use scp_api::v1::AuditList;
+use scp_client::v1::AuditList;
 use serde_json::json;
 
 use crate::city::FakeCity;

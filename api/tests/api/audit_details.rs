@@ -7,7 +7,7 @@ use axum::{
     extract::ConnectInfo,
     http::{Method, Request},
 };
-use scp_api::v1::{self, AuditEntry, AuditList, AuditOutcome};
+use scp_client::v1::{self, AuditEntry, AuditList, AuditOutcome};
 use scp_model::treaty::Question;
 use serde_json::json;
 use tower::ServiceExt;

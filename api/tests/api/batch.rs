@@ -13,7 +13,8 @@ use axum::{
     response::Response,
 };
 use futures::{StreamExt, future::join_all};
-use scp_api::{client::Client, server::listen, v1::KeypairCreate};
+use scp_client::{client::Client, v1::KeypairCreate};
+use scp_server::listen;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use scp_api::{cluster::Consensus, v1};
+use scp_client::v1;
+use scp_cluster::Consensus;
 use scp_model::{
     CityId, Command, Digest, Kind, ResourceId, ResourceKey,
     command::{ChangeResource, CreateResource},

@@ -4,10 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Router, http::Method};
 use ed25519_dalek::SigningKey;
-use scp_api::{
-    cluster::Consensus,
-    server::{Api, Options, PasswordCost, password},
-};
+use scp_api::Api;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, CityId, Command, Country, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
     PublicKey, Resources, UserId,
@@ -17,6 +15,7 @@ use scp_model::{
     node::{Compute, NodeProfile},
     tenancy::{CityRole, ProjectRole, Quota},
 };
+use scp_server::{Options, PasswordCost, password};
 use scp_state::node_id_of;
 use serde_json::Value;
 use uuid::Uuid;

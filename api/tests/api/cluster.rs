@@ -16,17 +16,14 @@ use axum::{
     http,
 };
 use ed25519_dalek::{Signer, SigningKey};
-use scp_api::{
+use scp_cluster::{
+    Agreement, CityQuestion, ClusterError, Consensus, Consistency, Contact, Credentials, Federation,
+    JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+    TreatyTerms, VmStats,
     audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
-    cluster::{
-        Agreement, CityQuestion, ClusterError, Consensus, Consistency, Contact, Credentials, Federation,
-        JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmStats,
-    },
     history::Row,
     probe::{Outcome, Target},
     requests::{NodeRequest, Request},
-    server::FromCity,
     vault::{
         VaultReply, VaultRequest,
         repository::{RepositoryReply, RepositoryRequest},
@@ -39,6 +36,7 @@ use scp_model::{
     explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
     impact::{Departure, Impact},
 };
+use scp_server::FromCity;
 use scp_state::{State, node_id_of};
 use tokio::sync::{Barrier, mpsc, oneshot, watch};
 use tower::ServiceExt;
@@ -77,7 +75,7 @@ pub struct TestCluster {
     pub proposals: AtomicU64,
     /// The number of reboots, which is also the boot id of every server.
     pub reboots: AtomicU64,
-    pub upgrades: Mutex<BTreeMap<NodeId, scp_api::cluster::upgrade::Status>>,
+    pub upgrades: Mutex<BTreeMap<NodeId, scp_cluster::upgrade::Status>>,
     pub is_disk_full: Mutex<bool>,
     /// Receives all proposals, and answers them in place of the cluster.
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
@@ -89,7 +87,7 @@ pub struct TestCluster {
     leader: Mutex<NodeId>,
     /// The free disk space that the node reports.
     pub disk_mib_free: Mutex<Option<u64>>,
-    pub problems: Mutex<Vec<scp_api::server_health::ServerProblem>>,
+    pub problems: Mutex<Vec<scp_cluster::server_health::ServerProblem>>,
     /// The nodes' reachability and status, as this node sees them.
     pub contacts: Mutex<BTreeMap<NodeId, Contact>>,
     /// The audit log.

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeMap, sync::MutexGuard};
 
-use scp_api::{
-    cluster::{
-        AddedDisk,
-        backup_targets::{TargetFindings, TargetTest, TargetTestStep},
-        upgrade::{Phase, Status, Step},
-    },
+use scp_cluster::{
+    AddedDisk,
+    backup_targets::{TargetFindings, TargetTest, TargetTestStep},
     history::{Object, Reading},
+    upgrade::{Phase, Status, Step},
 };
 use scp_model::{
     DiskId, NodeId, ResourceId,

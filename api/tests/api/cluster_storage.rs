@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::body::Bytes;
 use futures::StreamExt;
-use scp_api::cluster::{
+use scp_cluster::{
     ByteStream, CapturedDisk, ClusterError, Consensus, OpenFolder, OpenedFolder, SavedVolume, Storage,
     VmCapture,
 };

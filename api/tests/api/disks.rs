@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_api::cluster::Consensus;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, Command, Digest, DiskId, PublicKey, Report,
     app::settings::AppSupport,

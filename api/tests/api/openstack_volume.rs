@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use scp_api::{
-    cluster::Consensus,
-    server::{Api, Options},
-};
+use scp_api::Api;
+use scp_cluster::Consensus;
 use scp_model::{Level, ResourceId, volume::Contents};
+use scp_server::Options;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;

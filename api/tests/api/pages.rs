@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use scp_api::v1::{List, Vm};
+use scp_client::v1::{List, Vm};
 use scp_model::{Command, ProjectId, command::CreateProject, tenancy::Quota};
 use serde_json::json;
 

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use scp_api::{
-    cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE},
-    probe::Outcome,
-};
+use scp_cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE, probe::Outcome};
 use scp_model::{
     Digest, Epoch, NodeId, ProjectId, Report, ResourceId, Unit,
     database::{Engine, Member, MemberPhase},

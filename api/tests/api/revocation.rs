@@ -80,7 +80,7 @@ async fn tunnels(served: &Served, token: &str) -> Open {
         ("ssh", client.connect("web", 22, None).await),
         ("database", client.connect_database("shop", None).await),
     ];
-    let read = |(name, console): (_, Result<scp_api::client::Console, _>)| {
+    let read = |(name, console): (_, Result<scp_client::client::Console, _>)| {
         let mut console = console.expect("a member may");
         (name, tokio::spawn(async move { while let Ok(Some(_)) = console.output.receive().await {} }))
     };

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use scp_api::probe::{Outcome, ShareUsage, Target};
+use scp_cluster::probe::{Outcome, ShareUsage, Target};
 use scp_model::{
     Epoch, Kind, Level, NodeId, Report, ResourceId,
     app::settings::AppSupport,

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use futures::{FutureExt, StreamExt};
-use scp_api::{
-    cluster::Consensus,
-    server::{Api, Options},
-};
+use scp_api::Api;
+use scp_cluster::Consensus;
 use scp_model::{Command, SessionId, UserId, command::EndSession};
+use scp_server::Options;
 use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

@@ -3,16 +3,14 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
-use scp_api::{
-    cluster::{Consensus, Contact, ServiceHealth, Standing},
-    server::Options,
-};
+use scp_cluster::{Consensus, Contact, ServiceHealth, Standing};
 use scp_model::{
     Command, NodeId, PROTOCOL, Timestamp,
     command::{DrainNode, MarkNodeDown, SetNodeSchedulable, UpdateNode},
     node::{Compute, Evidence, NodeProfile},
     op::{Failing, OpSubject},
 };
+use scp_server::Options;
 use serde_json::json;
 
 use crate::city::{CHEAP, FakeCity, profile};
@@ -117,7 +115,7 @@ async fn a_node_is_never_told_healthy_by_one_that_nobody_answers() {
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let silent = status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "third");
     let silent = silent.expect("it is a node");
-    let since = scp_api::v1::Time(Timestamp(Consensus::now(&*city.cluster).0 - 12_000)).to_string();
+    let since = scp_client::v1::Time(Timestamp(Consensus::now(&*city.cluster).0 - 12_000)).to_string();
     assert_eq!((&silent["answers"], &silent["silent_since"]), (&json!(false), &json!(since)));
 }
 
@@ -144,7 +142,7 @@ async fn a_full_disk_degrades_the_city() {
 
 #[tokio::test]
 async fn a_servers_own_problems_are_warnings_and_a_hung_disk_degrades_the_city() {
-    use scp_api::server_health::ServerProblem;
+    use scp_cluster::server_health::ServerProblem;
     let (city, _) = three().await;
     *city.cluster.problems.lock().expect("no panic") = vec![
         ServerProblem::Emulation,
@@ -202,9 +200,8 @@ async fn a_warning_becomes_due_in_a_city_where_nothing_is_written() {
 async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
     let city = FakeCity::new().await;
     city.cluster.now.fetch_sub(60 * 3_600_000, Ordering::Relaxed);
-    let status = scp_api::server::seen_here(&*city.cluster, scp_cluster::probe::Recency::Minute)
-        .await
-        .expect("it answers");
+    let status =
+        scp_server::seen_here(&*city.cluster, scp_cluster::probe::Recency::Minute).await.expect("it answers");
     assert!(status.warnings[0].message.starts_with("the city's time is 2 d ahead"), "{status:?}");
 }
 

@@ -61,8 +61,8 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
     let node = state.nodes.values().next().expect("a node");
     let is_full = |percent_free: u64, heard_ms_ago| {
         let disk_mib_free = Some(node.profile.capacity.disk_mib * percent_free / 100);
-        let live = scp_api::cluster::LiveNode { disk_mib_free, heard_ms_ago, ..Default::default() };
-        !scp_api::full_disks::nearly_full(&state, &[(node.id, live)].into()).is_empty()
+        let live = scp_cluster::LiveNode { disk_mib_free, heard_ms_ago, ..Default::default() };
+        !scp_cluster::full_disks::nearly_full(&state, &[(node.id, live)].into()).is_empty()
     };
     assert_eq!([is_full(2, 0), is_full(10, 0), is_full(2, 60_000)], [true, false, false]);
 }

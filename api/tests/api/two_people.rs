@@ -1,7 +1,8 @@
 //! Tests of the two-person rule and of erasure, through `/v1` and OpenStack's API.
 
 use axum::http::Method;
-use scp_api::{cluster::Consensus, v1};
+use scp_client::v1;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, Command, Report,
     command::{MarkNodeDown, RemoveNode},

@@ -7,16 +7,16 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-use scp_api::{
+use scp_client::{
     client::{Client, ClientError, Upload, Watched, collect},
-    cluster::Consensus,
-    server::{Options, listen},
     v1::{
         ConsoleLogQuery, DepartmentCreate, EventQuery, FlavorCreate, ImageUpload, JoinTokenCreate, ListQuery,
         PasswordSet, ProjectCreate, ProjectRole, QuotaSet, Resources, TokenRequest, UserCreate, UserUpdate,
         VmCreate,
     },
 };
+use scp_cluster::Consensus;
+use scp_server::{Options, listen};
 use tokio::{
     net::{TcpListener, UnixListener},
     sync::oneshot,
@@ -83,7 +83,7 @@ impl Served {
     /// A TLS connection for HTTP/1.1.
     pub async fn connect(&self) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
         let config =
-            scp_api::client::client_config(&self.authority.issuer.pem()).expect("it is a certificate");
+            scp_client::client::client_config(&self.authority.issuer.pem()).expect("it is a certificate");
         let stream = tokio::net::TcpStream::connect(self.address).await.expect("it listens");
         tokio_rustls::TlsConnector::from(config)
             .connect(self.address.ip().into(), stream)

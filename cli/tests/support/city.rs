@@ -8,10 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ed25519_dalek::SigningKey;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
-use scp_api::{
-    cluster::Consensus,
-    server::{Api, Options, PasswordCost, listen, password},
-};
+use scp_api::Api;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, Answer, CityId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
     Proposal, PublicKey, Report, RequestId, Resources, UserId,
@@ -22,6 +20,7 @@ use scp_model::{
     tenancy::{CityRole, ProjectRole},
     vm::{Vm, VmPhase},
 };
+use scp_server::{Options, PasswordCost, listen, password};
 use scp_state::{State, node_id_of};
 use tokio::sync::watch;
 

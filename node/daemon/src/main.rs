@@ -7,17 +7,18 @@ use std::{fs::File, path::Path, process::ExitCode, sync::Arc};
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, Parser};
 use rustix::fs::{FlockOperation, flock};
-use scp_api::server::{Bundle, reader};
 use scp_host::priority;
 use scp_node::{
-    config::{Config, Flags},
-    daemon::Daemon,
-    local,
-    release::EXIT_NO_RESTART,
-    second_server::SecondServer,
-    serve,
+    identity::second_server::SecondServer,
+    listeners::{local, serve},
+    startup::{
+        config::{Config, Flags},
+        daemon::Daemon,
+        release::EXIT_NO_RESTART,
+    },
 };
 use scp_raft::TooNew;
+use scp_server::{Bundle, reader};
 use scp_workflow::{backup_files, job::sandboxed};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -46,7 +47,7 @@ fn main() -> Result<ExitCode> {
             priority::lower();
         }
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-        let ended = scp_volume::run(&arguments, scp_node::apps::behind_gate)
+        let ended = scp_volume::run(&arguments, scp_node::workloads::apps::behind_gate)
             .or_else(|| scp_database::run(&arguments))
             .or_else(|| scp_router::run(&arguments))
             .or_else(|| scp_share::run(&arguments))
@@ -91,7 +92,7 @@ fn main() -> Result<ExitCode> {
         .map_or(Ok(()), std::fs::create_dir_all)
         .context("cannot create the socket's directory")?;
     let _lock = lock(&config.data_dir)?;
-    scp_node::private_files::close(&config);
+    scp_node::startup::private_files::close(&config);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_stack_size(STACK_BYTES)
         .enable_all()

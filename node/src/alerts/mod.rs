@@ -51,11 +51,11 @@ use self::{
     queue::{Batch, Changes, Queue, Records, apply},
 };
 use crate::{
-    contacts::Contacts,
-    init_city::write_file,
-    proposer::Proposer,
-    services::{self, Service},
-    shutdown::Shutdown,
+    consensus::proposer::Proposer,
+    identity::init_city::write_file,
+    peers::contacts::Contacts,
+    startup::services::{self, Service},
+    workloads::shutdown::Shutdown,
 };
 
 /// Interval between checks of the city's status. It is shorter than the time for which a warning must persist

@@ -20,9 +20,9 @@ use super::{
     writer,
 };
 use crate::{
-    proposer::Proposer,
-    services::Service,
-    wire::{self, GetAuditPage},
+    consensus::proposer::Proposer,
+    peers::wire::{self, GetAuditPage},
+    startup::services::Service,
 };
 
 /// Interval between checks for gaps. It is long because a node that has just joined is busy.

@@ -8,7 +8,7 @@ use scp_model::Timestamp;
 use scp_state::audit::RETENTION_MS;
 
 use super::{Archive, file, writer::ALL_BYTES_MAX};
-use crate::{proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const DAY_MS: u64 = 24 * 3600 * 1000;

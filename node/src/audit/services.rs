@@ -9,7 +9,7 @@ use scp_model::{Actor, Command, Level, ResourceId, backoff::Backoff, treaty::Tre
 use tokio::time::{Instant, sleep};
 
 use super::Archive;
-use crate::{proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service};
 
 /// Minimum pause between two verifications of the audit files.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(10);

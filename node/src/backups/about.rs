@@ -22,7 +22,7 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 
 pub const SETTINGS: &str = scp_model::saved::SETTINGS_FILE;
-/// File with the city's state, in the format of [`crate::backup::write`].
+/// File with the city's state, in the format of [`crate::consensus::backup::write`].
 pub const STATE: &str = "state.backup";
 /// File with a JSON array of [`ProjectPassword`].
 pub const PASSWORDS: &str = "passwords.json";

@@ -131,7 +131,7 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
     let left_out: Vec<ProjectId> = state.left_out_of_target(&key.target, now).iter().map(|it| it.0).collect();
     let saved = if left_out.is_empty() { state.clone() } else { state.without_projects(&left_out, me)? };
     let mut file = Vec::new();
-    crate::backup::write(&saved, &mut file)?;
+    crate::consensus::backup::write(&saved, &mut file)?;
     let files = vec![(STATE, Bytes::from(file)), (PASSWORDS, Bytes::from(passwords(backups, &saved, key)?))];
     let withheld_through = state.audit_withheld_through(&key.target, now);
     let archive = backups.audit.as_ref().context("this server could not open it");

@@ -21,7 +21,7 @@ use scp_model::{
 use tokio::sync::Mutex;
 
 use super::Backups;
-use crate::{encryption::await_project_key, secrets};
+use crate::identity::{encryption::await_project_key, secrets};
 
 /// A connection to a backup location. Concurrent jobs need one each, because the local relay through which
 /// restic reaches some locations records only one error.

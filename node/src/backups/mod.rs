@@ -37,7 +37,9 @@ use scp_model::Timestamp;
 use scp_state::State;
 use tokio::sync::OnceCell;
 
-use crate::{audit::Archive, chunks::Engines, proposer::Proposer, vault::Vaults};
+use crate::{
+    audit::Archive, consensus::proposer::Proposer, federation::vault::Vaults, workloads::chunks::Engines,
+};
 
 /// Name of restic's working directory, inside the data directory.
 pub const WORKSPACE: &str = "backup-cache";

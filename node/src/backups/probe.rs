@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{Backups, connect::Remote, rebuild::revive_identity, setup::protection};
-use crate::secrets::Unreadable;
+use crate::identity::secrets::Unreadable;
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };

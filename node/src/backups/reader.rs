@@ -35,7 +35,7 @@ use super::{
     about::{About, FIRMWARE, SavedDatabase, database_path},
     connect::{Connection, Readers},
 };
-use crate::secrets::Unreadable;
+use crate::identity::secrets::Unreadable;
 
 /// Timeout for a volume's head to become ready, which requires its replicas to be ready.
 const HEAD_READY_WITHIN: Duration = Duration::from_secs(120);
@@ -92,7 +92,7 @@ impl Restores for NodeRestores {
     }
 
     async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
-        crate::vault::restore::read_volume(&self.0, volume, cursor).await
+        crate::federation::vault::restore::read_volume(&self.0, volume, cursor).await
     }
 
     fn detect_firmware(&self, start: &[u8]) -> Option<Firmware> {

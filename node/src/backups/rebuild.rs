@@ -22,7 +22,7 @@ use super::{
     connect::{Connection, OpenRepository, Remote},
     job::{Job, PROBE_AGE_MAX},
 };
-use crate::secrets;
+use crate::identity::secrets;
 
 /// How many of the newest backups of the state are tried for their list of projects. Each try starts restic.
 const DISCOVERY_BACKUPS_MAX: usize = 10;

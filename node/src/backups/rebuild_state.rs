@@ -36,10 +36,9 @@ use super::{
     connect::Connection,
 };
 use crate::{
-    backup::{self, BadBackup},
-    daemon::Daemon,
-    member::Member,
-    secrets,
+    consensus::backup::{self, BadBackup},
+    identity::secrets,
+    startup::{daemon::Daemon, member::Member},
 };
 
 /// Name of the scratch directory in the data directory.

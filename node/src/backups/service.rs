@@ -33,7 +33,7 @@ use super::{
     job::{Job, Work},
     probe::{TargetHandle, Trigger, trigger},
 };
-use crate::{freshness::is_caught_up, services::Service};
+use crate::{consensus::freshness::is_caught_up, startup::services::Service};
 
 /// How long this node's backup jobs may continue after its state was last confirmed as up to date. It is
 /// longer than a Raft election on slow disks.

@@ -5,7 +5,7 @@ use scp_model::{Subject, secret};
 use scp_state::State;
 
 use super::Backups;
-use crate::secrets::{self, Unreadable};
+use crate::identity::secrets::{self, Unreadable};
 
 /// Serialises the settings of an item and of the objects that it depends on. Secrets are in plain text, so
 /// the repository's password suffices to read them.

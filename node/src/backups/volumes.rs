@@ -21,7 +21,7 @@ use scp_volume::{FrozenVolume, Region, SegmentMap, gate};
 use tokio::time::{Instant, sleep};
 
 use super::{Backups, about::FIRMWARE, run::Saver};
-use crate::{
+use crate::workloads::{
     vm_capture,
     volume_capture::{self, Captured},
 };

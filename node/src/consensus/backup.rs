@@ -33,9 +33,8 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use crate::{
-    machine::{Published, read_frame, restored},
-    server::SOFTWARE,
-    services::Service,
+    consensus::machine::{Published, read_frame, restored},
+    startup::{server::SOFTWARE, services::Service},
 };
 
 /// Format version of the data after the first line.

@@ -29,8 +29,8 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    proposer::Proposer,
-    wire::{self, GetClock},
+    consensus::proposer::Proposer,
+    peers::wire::{self, GetClock},
 };
 
 /// Maximum offset between two clocks that both count as correct. It is far more than the error under NTP, or

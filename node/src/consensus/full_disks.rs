@@ -7,7 +7,7 @@ use scp_cluster::full_disks::nearly_full;
 use scp_raft::Role;
 
 use super::leader::propose;
-use crate::{live::LiveNodes, proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, peers::live::LiveNodes, startup::services::Service};
 
 /// Interval between checks for full disks. It is long enough for a purge to show in the gossiped free space,
 /// which is measured and received every two seconds.

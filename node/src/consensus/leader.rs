@@ -28,11 +28,12 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::{
-    machine,
-    outage::QuorumContact,
-    proposer::{Proposer, propose_here},
-    server_checks::ServerChecks,
-    wire::Proposed,
+    consensus::{
+        machine,
+        outage::QuorumContact,
+        proposer::{Proposer, propose_here},
+    },
+    peers::{server_checks::ServerChecks, wire::Proposed},
 };
 
 /// The scheduler runs at least this often; a node's death is noticed at this resolution.
@@ -56,7 +57,7 @@ pub struct Leader {
     pub observer: Observer,
     pub contact: watch::Receiver<QuorumContact>,
     pub server_checks: ServerChecks,
-    pub power: crate::shutdown::Shutdown,
+    pub power: crate::workloads::shutdown::Shutdown,
 }
 
 impl Leader {

@@ -19,7 +19,7 @@ use scp_raft::{MachineSnapshot, TooNew, disk::Executor};
 use scp_state::{Part, Restore, State};
 use tokio::sync::watch;
 
-use crate::{audit::Archive, release::Release};
+use crate::{audit::Archive, startup::release::Release};
 
 /// Format version of responses.
 pub const ANSWER_VERSION: u16 = 2;

@@ -13,7 +13,7 @@ use scp_raft::{ChangeError, Role, Status};
 use scp_scheduler::VoterView;
 use tokio_util::sync::CancellationToken;
 
-use crate::proposer::Proposer;
+use crate::consensus::proposer::Proposer;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A learner counts as caught up if it is at most this many entries behind, which takes a round trip or two.

@@ -12,7 +12,7 @@ use scp_model::Answer;
 use scp_raft::Raft;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::proposer::{Try, attempt_many};
+use crate::consensus::proposer::{Try, attempt_many};
 
 /// Maximum number of batches in progress: one being replicated while another is in transit.
 const BATCHES_MAX: usize = 2;

@@ -23,11 +23,13 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
-    city_clock::CityClock,
-    machine::{self, Published},
-    proposal_batcher::ProposalBatcher,
-    release::Release,
-    wire::{self, CallError, Propose, ProposeMany, Proposed},
+    consensus::{
+        city_clock::CityClock,
+        machine::{self, Published},
+        proposal_batcher::ProposalBatcher,
+    },
+    peers::wire::{self, CallError, Propose, ProposeMany, Proposed},
+    startup::release::Release,
 };
 
 /// Total time for which a write is retried. A lost leader is replaced in about a second, so a longer wait
@@ -119,7 +121,7 @@ impl Proposer {
             state = self.published.state();
             admitted(&state)?;
         }
-        let sealed = crate::secrets::sealed(self, &proposal.command).await?;
+        let sealed = crate::identity::secrets::sealed(self, &proposal.command).await?;
         self.clock.ready_to_propose(&state).await;
         let time = self.clock.bounded(proposal.time, &state);
         let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));

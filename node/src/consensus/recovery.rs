@@ -26,9 +26,8 @@ use scp_raft::Role;
 use tokio::time::Instant;
 
 use crate::{
-    daemon::LifeError,
-    member::Member,
-    wire::{self, GetLastEntry},
+    peers::wire::{self, GetLastEntry},
+    startup::{daemon::LifeError, member::Member},
 };
 
 /// Time within which a live node responds, even when it is busy.

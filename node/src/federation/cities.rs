@@ -29,7 +29,6 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use scp_api::server::FromCity;
 use scp_client::v1;
 use scp_cluster::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
@@ -37,16 +36,19 @@ use scp_model::{
     Actor, Command, Kind, Level, ResourceId, ResourceKey, command::ChangeResource, resource::Spec,
     treaty::Treaty,
 };
+use scp_server::FromCity;
 use scp_state::State;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 
 use crate::{
-    contacts::Contacts,
-    proposer::Proposer,
-    services::Service,
-    wire::{self, Opening},
+    consensus::proposer::Proposer,
+    peers::{
+        contacts::Contacts,
+        wire::{self, Opening},
+    },
+    startup::services::Service,
 };
 
 /// Interval at which treaties and links are checked. A suspended treaty's link closes within this time plus

@@ -38,7 +38,7 @@ use tokio::{
 };
 
 use self::store::Store;
-use crate::{chunks::Engines, proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service, workloads::chunks::Engines};
 
 const STEP_MS: u64 = HistoryRange::Hour.step_s() * 1000;
 /// Old files are pruned once an hour.

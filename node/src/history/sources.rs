@@ -8,7 +8,7 @@ use scp_model::{NodeId, ResourceId, Unit, VmId, routing::pool_name, vm::VmPhase}
 use scp_state::State;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::chunks::Engines;
+use crate::workloads::chunks::Engines;
 
 /// Timeout for one object. A healthy source takes milliseconds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);

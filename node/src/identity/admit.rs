@@ -25,10 +25,9 @@ use scp_model::{
 use tokio::time::Instant;
 
 use crate::{
-    issuer::Issuer,
-    proposer::{PROPOSE_TIMEOUT, Proposer},
-    removal,
-    wire::{self, Admit},
+    consensus::proposer::{PROPOSE_TIMEOUT, Proposer},
+    identity::{issuer::Issuer, removal},
+    peers::wire::{self, Admit},
 };
 
 /// The country of a server that states no location. `ZZ` is reserved for private use in ISO 3166-1.

@@ -22,7 +22,7 @@ use scp_host::file::{Readers, replace_with};
 use scp_raft::Raft;
 use serde::{Deserialize, Serialize};
 
-use crate::services::Service;
+use crate::startup::services::Service;
 
 const FILE: &str = "birthplace";
 const VERSION: u16 = 1;

@@ -21,11 +21,9 @@ use tokio::{
 
 use super::wrapping::Wrapping;
 use crate::{
-    core::Core,
-    machine::Published,
-    proposer::Proposer,
-    services::Service,
-    wire::{self, GetKeyPart, StoreShare},
+    consensus::{machine::Published, proposer::Proposer},
+    peers::wire::{self, GetKeyPart, StoreShare},
+    startup::{core::Core, services::Service},
 };
 
 /// Timeout of a call: long enough for a sync on a busy disk, or for an election.

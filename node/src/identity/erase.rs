@@ -1,7 +1,7 @@
 //! What a server keeps of a city that it has left, and `scpctl leave --erase`, which removes it.
 //!
 //! The server's key goes first: with its key and without its log, it could return to the city and vote twice
-//! ([`log_owner`](crate::log_owner)). An erasure that was interrupted can be repeated.
+//! ([`log_owner`](crate::identity::log_owner)). An erasure that was interrupted can be repeated.
 
 use std::{
     fs, io,

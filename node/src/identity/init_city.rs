@@ -22,7 +22,10 @@ use scp_model::{
 use scp_state::{NewBeginning, State};
 use uuid::Uuid;
 
-use crate::{admit::located, machine::PROPOSAL_BYTES_MAX, proposer::Proposer};
+use crate::{
+    consensus::{machine::PROPOSAL_BYTES_MAX, proposer::Proposer},
+    identity::admit::located,
+};
 
 const FOUNDING_FILE: &str = "founding";
 /// Format version of the founding file, which stores the `InitCity` proposal until it is applied.

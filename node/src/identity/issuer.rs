@@ -15,9 +15,9 @@ use scp_state::State;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    database_certificates::service,
-    machine::Published,
-    wire::{self, GetCityKey, StoreCityKey},
+    consensus::machine::Published,
+    peers::wire::{self, GetCityKey, StoreCityKey},
+    workloads::database_certificates::service,
 };
 
 /// Interval at which a node checks whether it has become a voter and lacks the city key. It is short, because

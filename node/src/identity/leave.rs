@@ -20,11 +20,10 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
-    apps::Applications,
-    daemon::LifeError,
-    issuer::Issuer,
-    proposer::{Proposer, Try},
-    removal,
+    consensus::proposer::{Proposer, Try},
+    identity::{issuer::Issuer, removal},
+    startup::daemon::LifeError,
+    workloads::apps::Applications,
 };
 
 /// Timeout for leaving. A leader change and the removal take seconds, so a longer wait indicates another

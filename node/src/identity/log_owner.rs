@@ -22,7 +22,7 @@ use scp_model::CityId;
 use scp_raft::FileDisk;
 use tokio::time::Instant;
 
-use crate::{audit, init_city::write_file};
+use crate::{audit, identity::init_city::write_file};
 
 const FILE: &str = "city";
 /// Format version of the file.

@@ -30,9 +30,9 @@ use scp_state::State;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    issuer::Issuer,
-    proposer::Proposer,
-    wire::{self, HoldsCityKey},
+    consensus::proposer::Proposer,
+    identity::issuer::Issuer,
+    peers::wire::{self, HoldsCityKey},
 };
 
 /// Timeout of a yes-or-no query to another node.

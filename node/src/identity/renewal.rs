@@ -17,12 +17,11 @@ use tokio::{
 };
 
 use crate::{
-    freshness,
-    issuer::{self, Issuer, is_replaced},
-    proposer::Proposer,
-    serve,
-    services::Service,
-    wire::{self, CertifyHttps},
+    consensus::{freshness, proposer::Proposer},
+    identity::issuer::{self, Issuer, is_replaced},
+    listeners::serve,
+    peers::wire::{self, CertifyHttps},
+    startup::services::Service,
 };
 
 /// Interval between checks for due renewals. Although certificates last for days, it is short: a check is
@@ -40,7 +39,7 @@ pub struct Renewal {
     pub issuer: Arc<Issuer>,
     pub directory: IdentityDirectory,
     pub mesh: Mesh,
-    pub cities: Arc<crate::cities::Cities>,
+    pub cities: Arc<crate::federation::cities::Cities>,
     pub https: serve::Certificate,
     /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,

@@ -25,8 +25,8 @@ use scp_state::State;
 use tokio::time::Instant;
 
 use crate::{
-    machine::Published,
-    wire::{self, WhoElse},
+    consensus::machine::Published,
+    peers::wire::{self, WhoElse},
 };
 
 /// Timeout of the query, during which the queried node dials the other address.

@@ -24,7 +24,10 @@ use scp_model::{
 use scp_state::State;
 use tokio::{sync::mpsc, time::timeout};
 
-use crate::{encryption::await_project_key, machine::Published, proposer::Proposer};
+use crate::{
+    consensus::{machine::Published, proposer::Proposer},
+    identity::encryption::await_project_key,
+};
 
 /// How long to wait for a key. A restarted node has none until it has obtained the city's secret, which it
 /// does while catching up.

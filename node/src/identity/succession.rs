@@ -12,9 +12,9 @@ use scp_mesh::CityKey;
 use scp_model::{NodeId, command::ReplaceAuthority};
 
 use crate::{
-    issuer::Issuer,
-    proposer::Proposer,
-    wire::{self, StoreCityKey},
+    consensus::proposer::Proposer,
+    identity::issuer::Issuer,
+    peers::wire::{self, StoreCityKey},
 };
 
 /// Timeout for storing the key: long enough for a sync on a busy disk.

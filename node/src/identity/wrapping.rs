@@ -22,7 +22,11 @@ use scp_model::{
 use scp_state::{State, audit::subject_of};
 use tokio::time::Instant;
 
-use crate::{encryption::await_project_key, proposer::Proposer, secrets, services::Service};
+use crate::{
+    consensus::proposer::Proposer,
+    identity::{encryption::await_project_key, secrets},
+    startup::services::Service,
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between searches for unencrypted secrets. Once all are encrypted, a new one can only come from a

@@ -41,19 +41,25 @@ use crate::{
         post::{self, Post, Recipient},
     },
     audit::{self, Archive},
-    chunks::Engines,
-    cities::Cities,
-    cluster_errors::{console_error, internal, no_quorum, refused, screen_error, unreachable},
-    contacts::Contacts,
-    issuer::Issuer,
-    live::LiveNodes,
-    proposer::Proposer,
-    removal,
-    second_server::{SecondServer, SecondServers},
-    server_checks::{self, AskKernel},
-    service::NodeService,
-    treaty::{self, Signer},
-    wire::{self, Opening},
+    consensus::proposer::Proposer,
+    federation::{
+        cities::Cities,
+        treaty::{self, Signer},
+    },
+    identity::{
+        issuer::Issuer,
+        removal,
+        second_server::{SecondServer, SecondServers},
+    },
+    listeners::cluster_errors::{console_error, internal, no_quorum, refused, screen_error, unreachable},
+    peers::{
+        contacts::Contacts,
+        live::LiveNodes,
+        server_checks::{self, AskKernel},
+        service::NodeService,
+        wire::{self, Opening},
+    },
+    workloads::chunks::Engines,
 };
 
 /// Timeout for another node to respond to a query about one of its VMs, after which it counts as unreachable.
@@ -318,11 +324,16 @@ impl Credentials for ClusterAccess {
     }
 
     fn open_secret(&self, key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
-        Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
+        Ok(crate::identity::secrets::open(
+            &self.proposer.published.state(),
+            &self.proposer.keyring(),
+            key,
+            value,
+        )?)
     }
 
     async fn seal_secret(&self, key: KeyName, value: String) -> Result<String, ClusterError> {
-        Ok(crate::secrets::sealed_value(&self.proposer, key, value).await?)
+        Ok(crate::identity::secrets::sealed_value(&self.proposer, key, value).await?)
     }
 
     fn certificate(&self) -> Result<String, ClusterError> {
@@ -339,7 +350,7 @@ impl Credentials for ClusterAccess {
     }
 
     fn join_hint(&self) -> JoinHint {
-        let present = crate::issuer::fingerprint(&self.proposer.published.state());
+        let present = crate::identity::issuer::fingerprint(&self.proposer.published.state());
         JoinHint {
             ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |it| it.0),
             ..self.join_hint

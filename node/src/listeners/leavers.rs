@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use scp_api::server::Api;
+use scp_api::Api;
 
-use crate::services::Service;
+use crate::startup::services::Service;
 
 /// Interval of the check for users who have left the LDAP directory. Their access must end within five
 /// minutes, and this interval meets that even if several checks fail.

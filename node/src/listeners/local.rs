@@ -21,7 +21,6 @@ use axum::{
     routing::{get, post},
 };
 use data_encoding::BASE32_NOPAD;
-use scp_api::server::{PasswordCost, RemovalAdvice, advise_leaving, device_view, password};
 use scp_client::{
     input::address,
     local::{
@@ -35,16 +34,25 @@ use scp_model::{
     Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken,
     impact::Departure,
 };
+use scp_server::{
+    PasswordCost, password,
+    view::{
+        device as device_view,
+        drain::{RemovalAdvice, advise_leaving},
+    },
+};
 use tower::ServiceExt;
 use uuid::Uuid;
 
 use crate::{
-    addresses,
-    config::{MESH_PORT, Names},
-    daemon::{Daemon, LifeError, NewCity},
-    member::Member,
-    recovery,
-    server::SOFTWARE,
+    consensus::recovery,
+    startup::{
+        addresses,
+        config::{MESH_PORT, Names},
+        daemon::{Daemon, LifeError, NewCity},
+        member::Member,
+        server::SOFTWARE,
+    },
 };
 
 /// Validity of the token that `init` prints.
@@ -266,7 +274,7 @@ fn refusal_to_leave(daemon: &Daemon, error: LifeError) -> Failure {
     let name =
         state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.profile.name.to_string());
 
-    let impact = crate::removal::impact(&member.proposer, &state, node, Departure::Removal);
+    let impact = crate::identity::removal::impact(&member.proposer, &state, node, Departure::Removal);
     let is_held = matches!(error, LifeError::Leave(Rejection::InUse { .. }));
     let advice = if is_held { advise_leaving(&state, node, &impact) } else { None };
     let (detail, held) =
@@ -284,7 +292,7 @@ async fn erase(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Fai
 
 async fn left(daemon: &Daemon) -> Result<Json<LocalLeft>, Failure> {
     let data_dir = daemon.config.data_dir.clone();
-    let found = tokio::task::spawn_blocking(move || crate::erase::remnants(&data_dir)).await;
+    let found = tokio::task::spawn_blocking(move || crate::identity::erase::remnants(&data_dir)).await;
     let remnants = found.map_err(anyhow::Error::from).and_then(|found| found).map_err(LifeError::from)?;
     Ok(Json(LocalLeft { remnants }))
 }

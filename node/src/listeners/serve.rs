@@ -12,13 +12,13 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use scp_api::server::listen;
 use scp_host::keys::Keyring;
 use scp_mesh::{HttpsIdentity, Identity};
+use scp_server::listen;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
-use crate::{machine::Published, secrets};
+use crate::{consensus::machine::Published, identity::secrets};
 
 /// The certificates in use; looked up for each handshake and swapped when they are renewed.
 ///

@@ -14,8 +14,8 @@ use scp_state::State;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    machine::Published,
-    secrets::{self, Unreadable},
+    consensus::machine::Published,
+    identity::secrets::{self, Unreadable},
 };
 
 /// Timeout of an outbound connection test. It is shorter than the time for which the API waits for a node.

@@ -9,7 +9,7 @@ use scp_model::{app::settings::MailOauth, secret::is_sealed};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::secrets::Unreadable;
+use crate::identity::secrets::Unreadable;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const LIFETIME_S_MAX: u64 = 3600;

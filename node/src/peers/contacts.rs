@@ -17,11 +17,13 @@ use tokio::{
 };
 
 use crate::{
-    encryption,
-    live::LiveNodes,
-    proposer::Proposer,
-    services::Services,
-    wire::{self, CallError, GetStanding},
+    consensus::proposer::Proposer,
+    identity::encryption,
+    peers::{
+        live::LiveNodes,
+        wire::{self, CallError, GetStanding},
+    },
+    startup::services::Services,
 };
 
 /// Timeout of a query. A live node responds within milliseconds, but a connection may have to be opened
@@ -95,7 +97,7 @@ impl Contacts {
             failing: self.failing.borrow().clone(),
             undelivered: self.undelivered.borrow().clone(),
             cut_links: self.cut_links.borrow().clone(),
-            starts_guests: crate::reboot::guests_begin_by_themselves().is_some(),
+            starts_guests: crate::workloads::reboot::guests_begin_by_themselves().is_some(),
             failing_services: self
                 .services
                 .health()

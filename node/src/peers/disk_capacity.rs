@@ -18,9 +18,8 @@ use scp_drivers::probe;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
-    profile::{Profile, Truth},
-    server::reserved_disk_mib,
-    services::Service,
+    peers::profile::{Profile, Truth},
+    startup::{server::reserved_disk_mib, services::Service},
 };
 
 const INTERVAL: Duration = Duration::from_secs(30);

@@ -17,9 +17,9 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    live::{self, LiveNodes},
-    proposer::Proposer,
-    server::SOFTWARE,
+    consensus::proposer::Proposer,
+    peers::live::{self, LiveNodes},
+    startup::server::SOFTWARE,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);

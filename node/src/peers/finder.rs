@@ -5,7 +5,7 @@
 //!     from the state ─▶ given by hand ─▶ from other members' connections ─▶ from resolving its name
 //! ```
 //! A peer must prove its key, so a wrong guess is harmless. Once a majority is connected, each member reports
-//! its new address (see [`crate::profile`]).
+//! its new address (see [`crate::peers::profile`]).
 //!
 //! If the server loses its own address, `scpd` exits, and the service manager restarts it with the new address.
 
@@ -23,9 +23,9 @@ use scp_model::{NodeId, node::Node};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    proposer::Proposer,
-    services::Service,
-    wire::{self, GetWhereabouts},
+    consensus::proposer::Proposer,
+    peers::wire::{self, GetWhereabouts},
+    startup::services::Service,
 };
 
 /// Interval between attempts, which leaves time to dial the previous address.

@@ -14,7 +14,7 @@ use scp_state::State;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::machine::Published;
+use crate::consensus::machine::Published;
 
 /// Updates the mesh's address book.
 pub type SetAddress = Arc<dyn Fn(NodeId, Option<SocketAddr>) + Send + Sync>;
@@ -80,7 +80,7 @@ impl Follow {
         if state.city.is_none() {
             return;
         }
-        self.members.send_replace(crate::issuer::members(state));
+        self.members.send_replace(crate::identity::issuer::members(state));
         let seat = |node: &Node| Seat { node: node.id, zone: node.profile.zone.clone(), is_up: node.is_up() };
         let seats = state.nodes.values().map(seat).collect();
         self.watchlist.send_replace(Arc::new(Watchlist { seats, leader }));

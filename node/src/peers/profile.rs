@@ -13,10 +13,12 @@ use scp_state::State;
 use tokio::sync::watch;
 
 use crate::{
-    config::{Config, Names},
-    proposer::Proposer,
-    server::Server,
-    services::Service,
+    consensus::proposer::Proposer,
+    startup::{
+        config::{Config, Names},
+        server::Server,
+        services::Service,
+    },
 };
 
 /// Computes this server's actual profile from the one that the city knows; `None` if it cannot be determined

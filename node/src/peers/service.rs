@@ -22,27 +22,31 @@ use scp_model::{Level, NodeId, ResourceId, VmId};
 
 use super::share_clients;
 use crate::{
-    admit::Admitter,
     audit::{self, Archive},
     backups::{Backups, files::FileReader},
-    chunks::{self, Engines},
-    cities::Cities,
-    contacts::Contacts,
-    disks, encryption,
-    finder::Whereabouts,
-    issuer::Issuer,
-    probes::{self, ProbeCache},
-    proposer::{propose_here, propose_many_here},
-    reboot,
-    second_server::{Listens, SecondServers},
-    server_checks::ServerChecks,
-    snapshots,
-    vault::Vaults,
-    vm_capture,
-    volume_backups::folders,
-    volume_capture,
-    wire::{self, Opening, PeerRequest},
-    workloads::volume_checks::{compare, zero},
+    consensus::proposer::{propose_here, propose_many_here},
+    federation::{cities::Cities, vault::Vaults},
+    identity::{
+        admit::Admitter,
+        encryption,
+        issuer::Issuer,
+        second_server::{Listens, SecondServers},
+    },
+    peers::{
+        contacts::Contacts,
+        finder::Whereabouts,
+        server_checks::ServerChecks,
+        wire::{self, Opening, PeerRequest},
+    },
+    workloads::{
+        chunks::{self, Engines},
+        disks,
+        probes::{self, ProbeCache},
+        reboot, snapshots, vm_capture,
+        volume_backups::folders,
+        volume_capture,
+        volume_checks::{compare, zero},
+    },
 };
 
 /// The components that handle requests. They are attached after the service is created, because they need the
@@ -57,7 +61,7 @@ pub struct Parts {
     pub whereabouts: Whereabouts,
     pub contacts: Arc<Contacts>,
     pub server_checks: ServerChecks,
-    pub power: crate::shutdown::Shutdown,
+    pub power: crate::workloads::shutdown::Shutdown,
     pub probes: ProbeCache,
     pub audit: Option<Arc<Archive>>,
     pub custody: Option<Arc<Custody>>,
@@ -392,12 +396,12 @@ impl Parts {
                 it.reply(&engines.history.as_ref().map(|history| history.readings()).unwrap_or_default())
             }
             NodeRequest::InspectCertificate(it) => {
-                it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
+                it.reply(&crate::workloads::apps::inspect_certificate(&it.chain, &it.key))
             }
             NodeRequest::RunProbes(it) => it.reply(&self.run_probes(&it).await),
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
             NodeRequest::PrepareAuthority(it) => {
-                it.reply(&crate::succession::prepare(proposer, &self.issuer, it.stolen).await)
+                it.reply(&crate::identity::succession::prepare(proposer, &self.issuer, it.stolen).await)
             }
             NodeRequest::GetAuthorityInUse(it) => it.reply(&self.issuer.authority_in_use()),
             NodeRequest::LimitAuthority(it) => it.reply(&self.issuer.limited(&it.domains)),
@@ -413,7 +417,7 @@ impl Parts {
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),
             NodeRequest::RebootOnce(it) => it.reply(&reboot::once(proposer, &it.boot_id, it.vms).await),
-            NodeRequest::UpgradePackages(it) => it.reply(&crate::upgrade::step(&it).await),
+            NodeRequest::UpgradePackages(it) => it.reply(&crate::workloads::upgrade::step(&it).await),
             NodeRequest::ShutDown(it) => it.reply(&self.power.start_with_city(it.within_ms).await),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&self.audit.as_ref().and_then(|it| it.oldest())),
             NodeRequest::CheckAudit(it) => it.reply(&self.check_audit().await?),

@@ -12,7 +12,7 @@ use scp_model::{
 };
 use tokio::process::Command;
 
-use crate::proposer::Proposer;
+use crate::consensus::proposer::Proposer;
 
 pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAddr>, String> {
     let state = proposer.published.state();

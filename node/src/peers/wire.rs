@@ -67,7 +67,7 @@ scp_cluster::requests! {
         [237] TakeSnapshot { vm: Option<VmId>, volumes: Vec<ResourceId>, owner: SnapshotOwner }
             -> Result<Option<TakenSnapshot>, String>;
         /// Fetches the stage of the node's shutdown.
-        [82] GetShutdownStage {} -> crate::shutdown::Stage;
+        [82] GetShutdownStage {} -> crate::workloads::shutdown::Stage;
         /// Stores this node's share of a new secret, before that becomes the city's secret.
         [115] StoreShare { share: scp_keys::Share } -> ();
         /// Returns the node's share of the city's secret, or the secret itself. `check` identifies which

@@ -1,4 +1,4 @@
-//! Measures this server, and checks its disks and hardware. [`crate::facts`] gossips the results.
+//! Measures this server, and checks its disks and hardware. [`crate::peers::facts`] gossips the results.
 //!
 //! Whatever touches a disk runs as a `Check`, so a hung disk delays neither gossip nor the checks of other disks.
 
@@ -15,9 +15,11 @@ use scp_volume::disks::{copies_dir, free_mib};
 
 use self::{check::Check, disks::DiskProbe};
 use crate::{
-    config::{Accelerator, Config},
-    facts::{self, Measure, Measured},
-    server::Server,
+    peers::facts::{self, Measure, Measured},
+    startup::{
+        config::{Accelerator, Config},
+        server::Server,
+    },
 };
 
 /// Interval at which RAID arrays and bonds are read from `/proc`.

@@ -19,32 +19,35 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    admit::Admitter,
-    agent_loop::AgentLoop,
     audit::Archive,
-    chunks::Engines,
-    cities::Cities,
-    city_clock::{self, CityClock},
-    contacts::Contacts,
-    facts::{Facts, Measure},
-    finder::Whereabouts,
-    follow::{Follow, SetAddress},
-    freshness,
-    full_disks::TrashRelief,
-    issuer::Issuer,
-    leader::Leader,
-    live::LiveNodes,
-    machine::{Machine, Published},
-    membership,
-    network::RaftNetwork,
-    proposal_batcher::ProposalBatcher,
-    proposer::Proposer,
-    release::Release,
-    second_server::{self, Listens, SecondServer, SecondServers},
-    server_checks::{AskKernel, ServerChecks},
-    service::{NodeService, Parts},
-    services::Service,
-    shutdown::Shutdown,
+    consensus::{
+        city_clock::{self, CityClock},
+        freshness,
+        full_disks::TrashRelief,
+        leader::Leader,
+        machine::{Machine, Published},
+        membership,
+        network::RaftNetwork,
+        proposal_batcher::ProposalBatcher,
+        proposer::Proposer,
+    },
+    federation::cities::Cities,
+    identity::{
+        admit::Admitter,
+        issuer::Issuer,
+        second_server::{self, Listens, SecondServer, SecondServers},
+    },
+    peers::{
+        contacts::Contacts,
+        facts::{Facts, Measure},
+        finder::Whereabouts,
+        follow::{Follow, SetAddress},
+        live::LiveNodes,
+        server_checks::{AskKernel, ServerChecks},
+        service::{NodeService, Parts},
+    },
+    startup::{release::Release, services::Service},
+    workloads::{agent_loop::AgentLoop, chunks::Engines, shutdown::Shutdown},
 };
 
 /// How long a shutdown waits for the background tasks to stop by themselves.
@@ -192,7 +195,7 @@ impl Core {
         self.spawn(city_clock::keep(proposer.clone(), stop.clone()));
         self.spawn(freshness::keep(raft.clone(), fresh, stop.clone()));
         let (tracked, contact) = watch::channel(Default::default());
-        self.spawn(crate::outage::track(raft.clone(), self.fresh.clone(), tracked, stop.clone()));
+        self.spawn(crate::consensus::outage::track(raft.clone(), self.fresh.clone(), tracked, stop.clone()));
         self.spawn(
             Leader {
                 proposer: proposer.clone(),

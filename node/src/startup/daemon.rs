@@ -27,16 +27,18 @@ use scp_state::State;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::{
-    config::{Config, Names},
-    disks,
-    init_city::{self, Founding},
-    leave,
-    local::setup::SetupListener,
-    log_owner,
-    machine::Frozen,
-    member::{Member, Start},
-    recovery,
-    server::Server,
+    consensus::{machine::Frozen, recovery},
+    identity::{
+        init_city::{self, Founding},
+        leave, log_owner,
+    },
+    listeners::local::setup::SetupListener,
+    startup::{
+        config::{Config, Names},
+        member::{Member, Start},
+        server::Server,
+    },
+    workloads::disks,
 };
 
 /// Time allowed for a new member to catch up. After it, the join reports what it is waiting for.
@@ -371,7 +373,7 @@ impl Daemon {
     }
 
     /// Implements `scpctl leave --erase`: removes the server's identity and tenants' data after it has left
-    /// its city. See [`crate::erase`].
+    /// its city. See [`crate::identity::erase`].
     pub(crate) async fn erase(&self) -> Result<(), LifeError> {
         let _alone = self.alone().await?;
         if self.raft_dir().exists() && !self.is_erased.load(Ordering::Relaxed) {
@@ -383,7 +385,7 @@ impl Daemon {
         let encrypted = self.server.images.encrypted_files();
         let erase = move || -> Result<()> {
             apps.map_or(Ok(()), |apps| apps.remove_unpacked())?;
-            crate::erase::erase(&data_dir)?;
+            crate::identity::erase::erase(&data_dir)?;
             // This unmounts the disks whose files have just been removed.
             Ok(encrypted.map_or(Ok(()), |files| files.open())?)
         };

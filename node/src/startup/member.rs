@@ -13,11 +13,12 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use axum::Router;
-use scp_api::server::{Api, Options, seen_here};
+use scp_api::Api;
 use scp_cluster::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};
+use scp_server::{Options, seen_here};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -27,41 +28,45 @@ use crate::{
         missed::AuditRepair,
         services::{AuditVerifier, Countersigner},
     },
-    backup::CityBackups,
     backups::{Backups, service::BackupService},
-    birthplace::{self, DirectoryMark},
-    cities::Cities,
-    city_clock::CityClock,
-    cluster_access::ClusterAccess,
-    config::{Config, host_name},
-    core::{Core, CorePorts},
-    database_certificates::DatabaseCertificates,
-    databases::DatabaseLeases,
-    finder::Finder,
-    firmware::{self, FirmwareReports},
+    consensus::{backup::CityBackups, city_clock::CityClock, machine::Published, proposer::Proposer},
+    federation::{
+        cities::Cities,
+        vault::{VaultExpiry, Vaults, runs::VaultRuns},
+    },
     history::Sampler,
-    issuer::Issuer,
-    log_owner,
-    machine::Published,
-    networks::NetworkProbes,
-    peers::disk_capacity::{DiskCapacity, with_capacity},
-    profile::{self, Profile},
-    proposer::Proposer,
-    renewal::Renewal,
-    scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
-    serve,
-    server::Server,
-    server_checks,
+    identity::{
+        birthplace::{self, DirectoryMark},
+        issuer::Issuer,
+        log_owner,
+        renewal::Renewal,
+    },
+    listeners::{cluster_access::ClusterAccess, serve},
+    peers::{
+        disk_capacity::{DiskCapacity, with_capacity},
+        finder::Finder,
+        profile::{self, Profile},
+        server_checks,
+        service::NodeService,
+    },
     server_health::ServerMonitor,
-    service::NodeService,
-    snapshots::SnapshotUpkeep,
-    vault::{VaultExpiry, Vaults, runs::VaultRuns},
-    volume_backups::VolumeBackups,
-    volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
+    startup::{
+        config::{Config, host_name},
+        core::{Core, CorePorts},
+        server::Server,
+    },
     workloads::{
+        database_certificates::DatabaseCertificates,
+        databases::DatabaseLeases,
+        firmware::{self, FirmwareReports},
         image_encryption::{self, ImageEncryption},
+        networks::NetworkProbes,
+        scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
+        snapshots::SnapshotUpkeep,
         system_disk::DiskAccounts,
+        volume_backups::VolumeBackups,
         volume_checks::ImageRepair,
+        volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
     },
 };
 
@@ -186,7 +191,7 @@ impl Member {
 
 /// Connects what reads the state by itself. Call it before any entry is applied.
 fn follow_state(published: &Published, server: &Server) {
-    crate::encryption::follow(published.clone(), &server.custody);
+    crate::identity::encryption::follow(published.clone(), &server.custody);
     crate::outbound::follow(published.clone(), server.custody.keyring());
 
     let published = published.clone();
@@ -222,7 +227,8 @@ async fn start_core(
     let mut engines = start.server.engines.clone();
     let (driver, removals) = firmware::before_removals(engines.driver);
     let keyring = start.server.custody.keyring();
-    engines.driver = Arc::new(crate::secrets::OpensSecrets { driver, keyring, published: published.clone() });
+    engines.driver =
+        Arc::new(crate::identity::secrets::OpensSecrets { driver, keyring, published: published.clone() });
     let ports = CorePorts {
         transport: Arc::new(mesh.clone()) as Arc<dyn Transport>,
         service,
@@ -300,13 +306,13 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };
-    crate::encryption::start_services(core, &start.server.custody);
+    crate::identity::encryption::start_services(core, &start.server.custody);
     core.start_service(profile().into_service());
     core.start_service(DiskCapacity::new(profile(), disk_mib.clone(), data_dir.clone()));
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
-    core.start_service(crate::leftovers::Leftovers {
+    core.start_service(crate::workloads::leftovers::Leftovers {
         proposer: proposer.clone(),
         data_dir: data_dir.clone(),
         databases: start.server.engines.databases.clone(),
@@ -327,7 +333,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
             volumes,
         ));
     }
-    crate::apps::start_acme(core);
+    crate::workloads::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {
         core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));
     }
@@ -371,7 +377,7 @@ fn start_backups(
 
 /// Starts the job sandboxes, which operations and restores of single files share.
 async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_cluster::Jobs>> {
-    let jobs = crate::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
+    let jobs = crate::workloads::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
     core.service.open_to_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
     jobs.map(|it| it as _)
 }

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::config::Config;
+use crate::startup::config::Config;
 
 /// Paths that stay readable for users other than root. Each is either restricted to those users by its
 /// driver, or holds only copies of the system's public files.

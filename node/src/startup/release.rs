@@ -15,7 +15,7 @@ use scp_model::{Command, Level, Timestamp, node::Node};
 use scp_raft::TooNew;
 use scp_state::{State, level};
 
-use crate::server::SOFTWARE;
+use crate::startup::server::SOFTWARE;
 
 /// Exit code of `scpd` when a restart would not help: the city has moved to a format level that it cannot
 /// read, or another server has its identity. `scpd.service` uses the same code.

@@ -19,15 +19,18 @@ use scp_volume::Volumes;
 use tokio::sync::watch;
 
 use crate::{
-    admit::COUNTRY_UNKNOWN,
-    apps::{Applications, InstanceDriver, VolumesAndShares},
-    chunks::{Engines, MeshChunks},
-    config::{Accelerator, Config, Names, default_zone, host_name},
-    encryption::AwaitsKeys,
     history::History,
-    networks::TenantNetworks,
-    reboot,
-    release::Release,
+    identity::{admit::COUNTRY_UNKNOWN, encryption::AwaitsKeys},
+    startup::{
+        config::{Accelerator, Config, Names, default_zone, host_name},
+        release::Release,
+    },
+    workloads::{
+        apps::{Applications, InstanceDriver, VolumesAndShares},
+        chunks::{Engines, MeshChunks},
+        networks::TenantNetworks,
+        reboot,
+    },
 };
 
 /// Release of this binary.

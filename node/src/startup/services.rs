@@ -4,10 +4,10 @@
 //!   ready ─▶ reconcile ─▶ wait ─▶ reconcile ─▶ …
 //!               └─ fails or hangs ─▶ retried within RETRY ─▶ keeps failing ─▶ a warning in `scpctl status`
 //! ```
-//! To add one, implement [`Service`] and start it in [`crate::member`]. What the scheduler places on a node (VMs, replicas,
+//! To add one, implement [`Service`] and start it in [`crate::startup::member`]. What the scheduler places on a node (VMs, replicas,
 //! database members) is not a service: the agent issues ops for it.
 //!
-//! A service that panics ends the process, as every task of a [`crate::core::Core`] does.
+//! A service that panics ends the process, as every task of a [`crate::startup::core::Core`] does.
 
 use std::{
     collections::BTreeMap,

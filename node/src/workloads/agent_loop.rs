@@ -27,7 +27,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{freshness, proposer::Proposer, shutdown::Stage};
+use crate::{
+    consensus::{freshness, proposer::Proposer},
+    workloads::shutdown::Stage,
+};
 
 /// Interval at which all workloads are observed again even without events, so that a lost event causes at
 /// most this delay.

@@ -17,7 +17,7 @@ use scp_model::{
 };
 use scp_volume::Volumes;
 
-use crate::wire::{self, WantChunk};
+use crate::peers::wire::{self, WantChunk};
 
 /// Timeout for fetching a chunk. 4 MiB take 34 ms at 1 Gbit/s; the rest allows for a busy disk and fifteen
 /// requests queued ahead.
@@ -115,7 +115,7 @@ pub struct Engines {
     /// `None` if this server has no volumes.
     pub volumes: Option<Arc<Volumes>>,
     pub databases: Option<Arc<Databases>>,
-    pub apps: Option<Arc<crate::apps::Applications>>,
+    pub apps: Option<Arc<crate::workloads::apps::Applications>>,
     /// `None` if nothing is sampled, as in simulations.
     pub history: Option<Arc<crate::history::History>>,
 }

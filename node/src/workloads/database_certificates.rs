@@ -9,11 +9,13 @@ use scp_model::{Kind, ResourceId, ResourceKey, database::Database, resource::Of}
 use scp_state::State;
 
 use crate::{
-    issuer::{Issuer, is_replaced},
-    proposer::Proposer,
-    renewal::ask_voters,
-    services,
-    wire::CertifyDatabase,
+    consensus::proposer::Proposer,
+    identity::{
+        issuer::{Issuer, is_replaced},
+        renewal::ask_voters,
+    },
+    peers::wire::CertifyDatabase,
+    startup::services,
 };
 
 /// Interval between checks for missing certificates. It is shorter than the time it takes to create a database.

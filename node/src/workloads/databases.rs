@@ -15,9 +15,9 @@ use tokio::{
 };
 
 use crate::{
-    machine::Published,
-    secrets::{self, Unreadable},
-    services::Service,
+    consensus::machine::Published,
+    identity::secrets::{self, Unreadable},
+    startup::services::Service,
 };
 
 /// Maximum interval between checks, within which an exited proxy is restarted. Normally a check is triggered

@@ -8,7 +8,7 @@ use scp_model::{
 };
 use scp_volume::Volumes;
 
-use crate::proposer::Proposer;
+use crate::consensus::proposer::Proposer;
 
 const NO_VOLUMES: &str = "this server runs no VMs, and keeps no volumes";
 

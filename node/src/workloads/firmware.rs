@@ -31,7 +31,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum rate at which a VM's UEFI variables, or its TPM state, are written to the Raft log, even if the

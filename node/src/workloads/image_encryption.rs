@@ -16,7 +16,9 @@ use scp_state::State;
 use scp_volume::Paths;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::{encryption::await_project_key, proposer::Proposer, services::Service};
+use crate::{
+    consensus::proposer::Proposer, identity::encryption::await_project_key, startup::services::Service,
+};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -43,7 +45,7 @@ pub(crate) struct ImageEncryption {
 
 impl ImageEncryption {
     /// Returns `None` on a server that cannot mount disks.
-    pub(crate) fn new(proposer: Proposer, server: &crate::server::Server) -> Option<Self> {
+    pub(crate) fn new(proposer: Proposer, server: &crate::startup::server::Server) -> Option<Self> {
         Some(Self {
             proposer,
             custody: server.custody.clone(),

@@ -25,7 +25,7 @@ use scp_workflow::job::{
 };
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::{apps::Applications, config::Config};
+use crate::{startup::config::Config, workloads::apps::Applications};
 
 /// First user id for jobs. The range follows the one for disk conversions.
 const FIRST_ID: u32 = 0x7400_0000;

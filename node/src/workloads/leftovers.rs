@@ -19,7 +19,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a server that has just joined may still be fetching older audit entries.

@@ -27,7 +27,7 @@ use serde_json::json;
 use tokio::{net::TcpStream, sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::proposer::Proposer;
+use crate::consensus::proposer::Proposer;
 
 const VERSIONS_OPENSTACK: [&str; 3] = ["2013-10-17", "2018-08-27", "latest"];
 /// Maximum password size, as in OpenStack. A password that is encrypted with an RSA key of 4,096 bits takes
@@ -154,8 +154,9 @@ fn answer(proposer: &Proposer, vm: VmId, request: &Request<Incoming>) -> Respons
     }
     let Some(vm) = state.compute.vms.get(&vm) else { return reply(StatusCode::NOT_FOUND, text, Vec::new()) };
     let key = scp_model::secret::key_of(Some(vm.spec.project));
-    let user_data = match crate::secrets::open(state, &proposer.keyring(), key, &vm.spec.user_data) {
-        Err(crate::secrets::Unreadable::Locked) => {
+    let user_data = match crate::identity::secrets::open(state, &proposer.keyring(), key, &vm.spec.user_data)
+    {
+        Err(crate::identity::secrets::Unreadable::Locked) => {
             return reply(StatusCode::SERVICE_UNAVAILABLE, text, Vec::new());
         }
         opened => opened.unwrap_or_default(),

@@ -39,11 +39,9 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::probes::NetworkProbes;
 use crate::{
-    freshness,
-    machine::Published,
-    metadata::{self, Visits},
-    proposer::Proposer,
-    services::Service,
+    consensus::{freshness, machine::Published, proposer::Proposer},
+    startup::services::Service,
+    workloads::metadata::{self, Visits},
 };
 
 /// Check interval. Manual changes are reverted within this time, plus the time that the repair takes.

@@ -8,8 +8,8 @@ use scp_host::program::{self, Limit};
 use tokio::process::Command;
 
 use crate::{
-    proposer::Proposer,
-    wire::{self, AnnounceRestart},
+    consensus::proposer::Proposer,
+    peers::wire::{self, AnnounceRestart},
 };
 
 /// Timeout for announcing the reboot to a node. A node that misses it may become leader and start the VMs
@@ -53,7 +53,7 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
     systemctl("reboot").await.map_err(by_hand)?;
     if vms == LeftVms::Wait {
         let proposer = proposer.clone();
-        tokio::spawn(tokio::time::timeout(crate::shutdown::ALONE_WITHIN, async move {
+        tokio::spawn(tokio::time::timeout(crate::workloads::shutdown::ALONE_WITHIN, async move {
             loop {
                 tokio::time::sleep(ANNOUNCE_INTERVAL).await;
                 announce(&proposer).await;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use scp_drivers::Images;
 use scp_host::shredder::Shredder;
 
-use crate::{server::Server, services::Service};
+use crate::startup::{server::Server, services::Service};
 
 /// Interval between scrubs. Every chunk is read once a week, as storage arrays do.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);

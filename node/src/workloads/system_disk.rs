@@ -13,7 +13,7 @@ use scp_model::{ImageId, NodeId, ProjectId, Unit, database::Database, volume::Vo
 use scp_state::State;
 use tokio::time::Instant;
 
-use crate::machine::Published;
+use crate::consensus::machine::Published;
 
 /// How long a measurement of the volumes and databases is used. What they write meanwhile counts twice, which is on the safe side.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(5);

@@ -27,10 +27,12 @@ use tokio::{
 };
 
 use crate::{
-    chunks::Engines,
-    proposer::Proposer,
-    volume_capture::{Captured, lineage},
-    wire::{self, Opening},
+    consensus::proposer::Proposer,
+    peers::wire::{self, Opening},
+    workloads::{
+        chunks::Engines,
+        volume_capture::{Captured, lineage},
+    },
 };
 
 /// Timeout of a capture request. It exceeds the combined timeouts for freezing the guest and holding writes.

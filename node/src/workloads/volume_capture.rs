@@ -1,4 +1,4 @@
-//! Freezes one volume, for backups, snapshots and exports. [`vm_capture`](crate::vm_capture) freezes several at one instant.
+//! Freezes one volume, for backups, snapshots and exports. [`vm_capture`](crate::workloads::vm_capture) freezes several at one instant.
 //!
 //! ```text
 //! a share:  sync ─▶ the instant T ─▶ sync ─▶ freeze a replica
@@ -17,10 +17,10 @@ use scp_state::State;
 use scp_volume::{FrozenVolume, Lineage};
 
 use crate::{
-    chunks::Engines,
-    cluster_errors::{ReplicaReadError, no_quorum},
-    proposer::Proposer,
-    wire::{self, SyncShare},
+    consensus::proposer::Proposer,
+    listeners::cluster_errors::{ReplicaReadError, no_quorum},
+    peers::wire::{self, SyncShare},
+    workloads::chunks::Engines,
 };
 
 /// Timeout for syncing a share, whose server may have cached gigabytes.

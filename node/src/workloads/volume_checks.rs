@@ -8,7 +8,10 @@ use scp_drivers::Images;
 use scp_model::{Digest, Epoch, NodeId, ResourceId, volume::Contents};
 use scp_volume::{ImageNeed, Volumes, snapshots::Peer};
 
-use crate::{machine::Published, proposer::Proposer, services::Service};
+use crate::{
+    consensus::{machine::Published, proposer::Proposer},
+    startup::services::Service,
+};
 
 /// Interval between two checks for base images that need repair. It gives a replica time to notice the
 /// previous repair and to report that.

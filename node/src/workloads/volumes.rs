@@ -16,9 +16,8 @@ use tokio::{
 };
 
 use crate::{
-    freshness,
-    machine::Published,
-    services::{self, Service},
+    consensus::{freshness, machine::Published},
+    startup::services::{self, Service},
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use scp_api::cluster::Consistency;
-use scp_node::daemon::Daemon;
+use scp_cluster::Consistency;
+use scp_node::startup::daemon::Daemon;
 use serde_json::json;
 
 use crate::site::{Server, Site, ask_locally, cluster, eventually};

@@ -3,8 +3,10 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 use futures::TryStreamExt;
-use scp_api::audit::{AuditCheck, AuditFound, AuditSearch};
-use scp_api::requests::{CheckAudit, SLOW};
+use scp_cluster::{
+    audit::{AuditCheck, AuditFound, AuditSearch},
+    requests::{CheckAudit, SLOW},
+};
 use scp_codec as codec;
 use scp_model::{Actor, Command, Level, NodeId, Proposal, RequestId, Timestamp, command::DeleteVm};
 use scp_node::audit::{

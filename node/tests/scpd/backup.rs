@@ -7,15 +7,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_api::{
+use scp_client::{
     client::{Client, ClientError, Upload},
     local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalJoin},
     v1,
 };
 use scp_model::{ImageId, Level, Timestamp};
 use scp_node::{
-    backup::{self, BadBackup},
-    server::SOFTWARE,
+    consensus::backup::{self, BadBackup},
+    startup::server::SOFTWARE,
 };
 use scp_state::State;
 use uuid::Uuid;

@@ -3,8 +3,9 @@
 
 use std::{fmt::Write, fs, path::Path, process::Command};
 
-use scp_api::{cluster::Consistency, server::listen};
-use scp_node::local;
+use scp_cluster::Consistency;
+use scp_node::listeners::local;
+use scp_server::listen;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{

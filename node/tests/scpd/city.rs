@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use scp_api::cluster::Consistency;
+use scp_cluster::Consistency;
 use scp_mesh::SystemClock;
 use scp_model::{Command, DepartmentId, NodeId, Rejection, RequestId, Timestamp, command::RemoveNode};
-use scp_node::config::Names;
+use scp_node::startup::config::Names;
 use uuid::Uuid;
 
 use crate::site::{

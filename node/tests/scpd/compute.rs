@@ -3,14 +3,14 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
-use scp_api::server::password;
 use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::node::Compute;
-use scp_node::{
+use scp_node::startup::{
     config::{Accelerator, Names},
     daemon::{Daemon, NewCity},
     server::Server,
 };
+use scp_server::password;
 use tokio::sync::watch;
 
 use crate::daemons::Daemons;

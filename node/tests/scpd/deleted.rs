@@ -3,7 +3,7 @@
 use std::{fs, sync::Arc};
 
 use bytes::Bytes;
-use scp_api::cluster::{Cluster, Consistency};
+use scp_cluster::{Cluster, Consistency};
 use scp_drivers::{
     Drivers, Images,
     connections::Unconnected,
@@ -20,11 +20,13 @@ use scp_model::{
     vm::VmSpec,
 };
 use scp_node::{
-    chunks::{Engines, MeshChunks},
-    config::{Config, Names},
-    daemon::Daemon,
-    release::Release,
-    server,
+    startup::{
+        config::{Config, Names},
+        daemon::Daemon,
+        release::Release,
+        server,
+    },
+    workloads::chunks::{Engines, MeshChunks},
 };
 use uuid::Uuid;
 

@@ -6,8 +6,8 @@ use axum::{
     body::{Body, to_bytes},
     http::{HeaderMap, Method, Request},
 };
-use scp_api::v1;
-use scp_node::local;
+use scp_client::v1;
+use scp_node::listeners::local;
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant};
 use tower::ServiceExt;

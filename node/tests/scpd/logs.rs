@@ -1,6 +1,6 @@
 //! Tests that a request's id appears in the logs of the real binary.
 
-use scp_api::client::ClientError;
+use scp_client::client::ClientError;
 
 use crate::site::process::Scpd;
 

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use scp_api::local::LocalJoined;
+use scp_client::local::LocalJoined;
 use serde_json::json;
 
 use crate::site::{Site, ask_locally, token};

@@ -10,8 +10,8 @@ use scp_model::{
     tenancy::CityRole,
 };
 use scp_node::{
-    machine::{Machine, Published, to_entry},
-    release::Release,
+    consensus::machine::{Machine, Published, to_entry},
+    startup::release::Release,
 };
 use scp_raft::disk::Executor;
 

@@ -2,12 +2,12 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
-use scp_api::client::ClientError;
+use scp_client::client::ClientError;
 use scp_model::{
     NodeId, Timestamp,
     node::{Evidence, Liveness},
 };
-use scp_node::{reboot::starts_guests, server_checks::ServerChecks};
+use scp_node::{peers::server_checks::ServerChecks, workloads::reboot::starts_guests};
 use scp_state::State;
 
 use crate::site::process::Scpd;

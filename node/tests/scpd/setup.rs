@@ -3,7 +3,7 @@
 use reqwest::tls::TlsInfo;
 use scp_client::{input::recovery_code::RecoveryCode, local::LocalSetup};
 use scp_model::{Command, RequestId, command::SetRecoveryKey};
-use scp_node::{local, serve};
+use scp_node::listeners::{local, serve};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;

@@ -1,6 +1,6 @@
 //! Tests that anyone with the city's CA certificate can verify a node's signatures.
 
-use scp_api::{signed, v1};
+use scp_client::{signed, v1};
 use scp_mesh::{
     Authority, NodeKey,
     authority::{NODE_VALIDITY_MS, Subject},

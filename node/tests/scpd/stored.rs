@@ -9,10 +9,11 @@ use std::{
 };
 
 use axum::{body::Body, http::Request};
-use scp_api::{cluster::Consistency, v1::Time};
+use scp_client::v1::Time;
+use scp_cluster::Consistency;
 use scp_mesh::{Clock, IdentityDirectory};
 use scp_model::{Level, RequestId, Timestamp};
-use scp_node::{daemon::Daemon, local};
+use scp_node::{listeners::local, startup::daemon::Daemon};
 use serde_json::Value;
 use tower::ServiceExt;
 use uuid::Uuid;

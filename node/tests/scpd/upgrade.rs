@@ -2,10 +2,10 @@
 
 use std::process::{Command as Process, Stdio};
 
-use scp_api::cluster::{ClusterError, Consistency};
+use scp_cluster::{ClusterError, Consistency};
 use scp_mesh::JoinError;
 use scp_model::{Actor, Command, DepartmentId, Level, Proposal, RequestId, command::DeleteDepartment};
-use scp_node::{
+use scp_node::startup::{
     config::{Config, Names},
     release::{EXIT_NO_RESTART, Release},
     server::SOFTWARE,
@@ -67,7 +67,7 @@ async fn a_city_refuses_what_is_new_until_its_last_server_is_upgraded() {
     let late = site.server_of(3, OLD).await;
     let refused = late.daemon.join(first.config.mesh_address, token(&first).await, Names::default()).await;
     let refused = refused.err().expect("it could read nothing");
-    let scp_node::daemon::LifeError::Join(refused @ JoinError::Refused(_)) = refused else {
+    let scp_node::startup::daemon::LifeError::Join(refused @ JoinError::Refused(_)) = refused else {
         panic!("not by the city: {refused}")
     };
     assert_eq!(refused.code(), "protocol_too_far");

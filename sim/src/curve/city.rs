@@ -10,7 +10,7 @@ use scp_model::{
     node::{Compute, NodeProfile},
     tenancy::CityRole,
 };
-use scp_node::leader::{ROUND, suspicions};
+use scp_node::consensus::leader::{ROUND, suspicions};
 use scp_scheduler::View;
 use scp_state::{State, node_id_of};
 use tokio::{

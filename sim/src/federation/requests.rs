@@ -5,7 +5,7 @@ use axum::{
     body::{Body, to_bytes},
     http::{Method, Request, header},
 };
-use scp_api::v1;
+use scp_client::v1;
 use scp_model::treaty::Question;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

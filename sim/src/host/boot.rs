@@ -6,10 +6,8 @@ use std::{
 };
 
 use axum::Router;
-use scp_api::{
-    cluster::{Cluster, JoinHint},
-    server::{Api, Options, PasswordCost},
-};
+use scp_api::Api;
+use scp_cluster::{Cluster, JoinHint};
 use scp_drivers::hypervisor;
 use scp_mesh::{IdentityDirectory, Mesh, NodeKey};
 use scp_model::{
@@ -18,21 +16,19 @@ use scp_model::{
 };
 use scp_node::{
     alerts::post::Post,
-    chunks::Engines,
-    cities::Cities,
-    city_clock::CityClock,
-    cluster_access::ClusterAccess,
-    core::{Core, CorePorts},
-    facts::Measured,
-    issuer::Issuer,
-    machine::Published,
-    profile::Profile,
-    release::Release,
-    renewal::Renewal,
-    serve,
-    server_checks::AskKernel,
+    consensus::{city_clock::CityClock, machine::Published},
+    federation::cities::Cities,
+    identity::{issuer::Issuer, renewal::Renewal},
+    listeners::{cluster_access::ClusterAccess, serve},
+    peers::{facts::Measured, profile::Profile, server_checks::AskKernel},
+    startup::{
+        core::{Core, CorePorts},
+        release::Release,
+    },
+    workloads::chunks::Engines,
 };
 use scp_raft::sim::MemDisk;
+use scp_server::{Options, PasswordCost};
 
 use super::{Ends, Process, Sizes};
 use crate::options::Site;

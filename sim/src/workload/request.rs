@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use scp_api::cluster::{Cluster, ClusterError, Consistency};
+use scp_cluster::{Cluster, ClusterError, Consistency};
 use scp_model::{Actor, Answer, Command, ProjectId, Proposal, RequestId};
 
 use crate::{apps, clock::HostTime, snapshots, world::World};

@@ -11,7 +11,7 @@ use scp_model::{
     node::{Compute, NodeProfile},
     tenancy::CityRole,
 };
-use scp_node::leader::{ROUND, heard, suspicions};
+use scp_node::consensus::leader::{ROUND, heard, suspicions};
 use scp_scheduler::View;
 use scp_state::{State, node_id_of};
 
@@ -52,7 +52,7 @@ fn admission(number: usize, seated: &Seated) -> Result<AdmitNode> {
         country: "PT".parse()?,
         mesh_address: seated.address,
         api_address: seated.address,
-        software: scp_node::server::SOFTWARE.into(),
+        software: scp_node::startup::server::SOFTWARE.into(),
         protocol: 1,
         capacity: Resources { vcpus: 64, memory_mib: 1 << 17, disk_mib: 1 << 22 },
         reserved: Resources::default(),

@@ -129,8 +129,8 @@ async fn speak(gossip: &Gossip) {
     let begun = tokio::time::Instant::now();
     loop {
         ticks.tick().await;
-        let load = scp_node::facts::load_percent().to_string();
-        let facts = [("software", scp_node::server::SOFTWARE.to_owned())];
+        let load = scp_node::peers::facts::load_percent().to_string();
+        let facts = [("software", scp_node::startup::server::SOFTWARE.to_owned())];
         let gauges = [
             ("uptime_s", begun.elapsed().as_secs().to_string()),
             ("memory_mib_free", "131072".into()),

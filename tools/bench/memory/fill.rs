@@ -8,8 +8,8 @@ use bytes::Bytes;
 use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::{Actor, Command, NodeId, Proposal, RequestId};
 use scp_node::{
-    machine::{self, Machine, Published},
-    release::Release,
+    consensus::machine::{self, Machine, Published},
+    startup::release::Release,
 };
 use scp_raft::{Config, Disk as _, FileDisk, Network, Ports, Raft, Role, Unreachable};
 use scp_state::State;

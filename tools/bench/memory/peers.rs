@@ -93,7 +93,7 @@ impl Peers {
             let config = GossipConfig { city: self.city, incarnation: SystemClock.now().0 };
             let gossip = Gossip::start(config, transport, roster);
             // Ignore the result: it is an error only for a fact that is too long, and this one is short.
-            let _ = gossip.set_fact("software", scp_node::server::SOFTWARE);
+            let _ = gossip.set_fact("software", scp_node::startup::server::SOFTWARE);
             self.keep.push(rostering);
             self.watching.push(watching);
             self.gossips.push(gossip);
@@ -118,7 +118,7 @@ async fn admit(writer: &Writer, number: usize, name: Name, key: &NodeKey, mesh: 
         country: "PT".parse()?,
         mesh_address: address,
         api_address: address,
-        software: scp_node::server::SOFTWARE.into(),
+        software: scp_node::startup::server::SOFTWARE.into(),
         protocol: scp_model::PROTOCOL,
         capacity: Resources { vcpus: 128, memory_mib: 512 << 10, disk_mib: 8 << 20 },
         reserved: Resources::default(),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream;
-use scp_api::cluster::{
+use scp_cluster::{
     ByteStream, Consensus,
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
 };

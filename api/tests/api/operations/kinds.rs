@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::http::Method;
-use scp_api::cluster::{BackupSet, SavedVolume, Storage};
+use scp_cluster::{BackupSet, SavedVolume, Storage};
 use scp_model::{
     Actor, Command, Digest, Epoch, NodeId, Report, ResourceId, Timestamp,
     app::{Runtime, settings::AppSupport, status::ReleasePhase},

@@ -13,8 +13,9 @@ mod upgrades;
 use std::time::Duration;
 
 use axum::http::Method;
-use scp_api::server::{Api, Options};
+use scp_api::Api;
 use scp_model::{Level, image::CHUNK_BYTES};
+use scp_server::Options;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -13,14 +13,11 @@ use axum::{
 };
 use ed25519_dalek::Signer;
 use futures::StreamExt;
-use scp_api::{
+use scp_cluster::{
+    Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
+    Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
+    SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture, VmStats,
     audit::{AuditFound, AuditSearch},
-    cluster::{
-        Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
-        Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
-        SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture,
-        VmStats,
-    },
     requests::{NodeRequest, Request},
 };
 use scp_model::{
@@ -91,7 +88,9 @@ impl Nodes for TestCluster {
     async fn send(&self, _: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&b"Linux version 6.1\r\nlogin: ".to_vec()),
-            NodeRequest::RunProbes(it) => it.reply(&vec![scp_api::probe::Outcome::Passed; it.targets.len()]),
+            NodeRequest::RunProbes(it) => {
+                it.reply(&vec![scp_cluster::probe::Outcome::Passed; it.targets.len()])
+            }
             NodeRequest::GetVmStats(it) => {
                 it.reply(&VmStats { cpu_time_ms: 12_000, memory_rss_kib: 2048, ..VmStats::default() })
             }

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
-use scp_api::server::slots::Slots;
 use scp_backup::engine::{Backup, DiskSource, DiskView};
 use scp_client::{
     problem::Code,
@@ -20,6 +19,7 @@ use scp_model::{
     resource::Spec,
     saved::{SavedSettings, SavedSpec},
 };
+use scp_server::slots::Slots;
 use scp_workflow::backup_files::{
     Frame,
     job::{COMMAND, Disk, Order},
@@ -33,7 +33,7 @@ use tokio::{
 };
 
 use super::{Backups, about::SETTINGS, connect::Connection};
-use crate::jobs::JobSandboxes;
+use crate::workloads::jobs::JobSandboxes;
 
 /// Maximum concurrent jobs of one project that read files from backups. Each has a restic process, a sandbox and an overlay
 /// in memory.

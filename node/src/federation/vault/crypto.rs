@@ -9,7 +9,7 @@ use scp_backup::vault::crypto::open;
 use scp_keys::SEALED_KEY_BYTES;
 use scp_model::keys::Wrapped;
 
-use crate::backup::BadBackup;
+use crate::consensus::backup::BadBackup;
 
 const STATE_NAME: &str = "city in a vault";
 

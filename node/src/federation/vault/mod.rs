@@ -35,7 +35,6 @@ use std::{
 use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
-use scp_api::server::FromCity;
 use scp_backup::partner::retention;
 pub use scp_backup::vault::VaultError;
 use scp_backup::vault::{
@@ -48,8 +47,11 @@ use scp_cluster::{
     vault::{VaultReply, VaultRequest},
 };
 use scp_model::{Kind, Name, ResourceId, ResourceKey};
+use scp_server::FromCity;
 
-use crate::{cities::Cities, proposer::Proposer, services::Service, wire};
+use crate::{
+    consensus::proposer::Proposer, federation::cities::Cities, peers::wire, startup::services::Service,
+};
 
 const PATH: &str = "/vault";
 /// Maximum message size: enough for one piece of backup data, or for the listing of 100,000 objects.

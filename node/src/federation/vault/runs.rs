@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{VaultError, Vaults, failed};
-use crate::{backups::Backups, proposer::Proposer, services::Service};
+use crate::{backups::Backups, consensus::proposer::Proposer, startup::services::Service};
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a run whose result was not recorded, and between two queries about expired backups.

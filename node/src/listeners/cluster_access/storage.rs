@@ -18,12 +18,9 @@ use tokio_util::io::ReaderStream;
 use super::{ASK_TIMEOUT, ClusterAccess};
 use crate::{
     backups::files,
-    cluster_errors::{internal, not_taken, refused, unreachable},
-    snapshots::Snapshots,
-    vm_capture,
-    volume_backups::folders,
-    volume_capture,
-    wire::{self, Opening, WantChunk},
+    listeners::cluster_errors::{internal, not_taken, refused, unreachable},
+    peers::wire::{self, Opening, WantChunk},
+    workloads::{snapshots::Snapshots, vm_capture, volume_backups::folders, volume_capture},
 };
 
 #[async_trait]

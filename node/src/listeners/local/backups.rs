@@ -18,9 +18,9 @@ use scp_model::{Kind, ProjectId, volume::Volume};
 
 use super::{Failure, initialised, keys, names, to_its_end};
 use crate::{
-    backup::{self, BadBackup},
-    daemon::{Daemon, LifeError},
-    vault::crypto,
+    consensus::backup::{self, BadBackup},
+    federation::vault::crypto,
+    startup::daemon::{Daemon, LifeError},
 };
 
 /// Maximum size of an uploaded backup. Only root can send one, and the state of the largest city is smaller.

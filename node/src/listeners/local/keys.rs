@@ -10,7 +10,7 @@ use scp_client::{
 use scp_model::keys::CityKeys;
 
 use super::{Failure, valid};
-use crate::daemon::{Daemon, LifeError};
+use crate::startup::daemon::{Daemon, LifeError};
 
 fn open(daemon: &Daemon, keys: &CityKeys, text: &str) -> Result<(), LifeError> {
     let code: RecoveryCode = valid("recovery_code", text.parse())?;

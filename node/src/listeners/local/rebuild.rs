@@ -15,7 +15,7 @@ use tokio_util::io::StreamReader;
 use super::{Failure, backups::lost, initialised, keys, names, to_its_end, valid};
 use crate::{
     backups::rebuild_state::{self, FoundState},
-    daemon::{Daemon, LifeError},
+    startup::daemon::{Daemon, LifeError},
 };
 
 /// Maximum request size. The request can contain a private key and a CA's chain.

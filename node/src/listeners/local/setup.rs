@@ -36,9 +36,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Failure, setup_actions};
 use crate::{
-    config::host_name,
-    daemon::{Daemon, LifeError},
-    serve,
+    listeners::serve,
+    startup::{
+        config::host_name,
+        daemon::{Daemon, LifeError},
+    },
 };
 
 /// Length of the one-time setup code. 80 bits cannot be guessed over a network, so wrong attempts need no

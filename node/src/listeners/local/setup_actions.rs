@@ -11,18 +11,18 @@ use axum::{
     extract::{RawQuery, State},
 };
 use futures::FutureExt;
-use scp_api::server::device_view;
 use scp_client::{
     client::{Client, ClientError},
     input::recovery_code::{RecoveryCode, key_text},
     local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup, REQUIRE_ENCRYPTION},
     v1,
 };
+use scp_server::view::device as device_view;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{Failure, init, join, rebuild::rebuild, valid};
-use crate::daemon::{Daemon, LifeError};
+use crate::startup::daemon::{Daemon, LifeError};
 
 /// Time limit of each step in the new city. It leaves time to format a large hard disk.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);

@@ -21,9 +21,9 @@ use scp_state::State;
 
 use super::inspect_certificate;
 use crate::{
-    proposer::Proposer,
-    secrets::{self, Unreadable},
-    services::Service,
+    consensus::proposer::Proposer,
+    identity::secrets::{self, Unreadable},
+    startup::services::Service,
     workloads::clipped,
 };
 

@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use scp_api::server::slots::Slots;
 use scp_host::outbound::{self, Request, Url, refuse};
 use scp_model::{Epoch, ResourceId, app::InstanceKey, outbound::OutboundProxy};
+use scp_server::slots::Slots;
 use scp_state::State;
 use tokio::{
     io::AsyncReadExt,
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::Applications;
-use crate::machine::Published;
+use crate::consensus::machine::Published;
 
 /// Connection limit for the builds of one project. It bounds the descriptors that they take from `scpd`.
 const CONNECTIONS_MAX: usize = 384;

@@ -14,7 +14,7 @@ use scp_state::State;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::Applications;
-use crate::{machine::Published, services::Service};
+use crate::{consensus::machine::Published, startup::services::Service};
 
 /// The disks are measured again before writes at this rate could use up the server's room.
 const WRITE_BYTES_A_SECOND: u64 = 2 << 30;

@@ -12,7 +12,10 @@ use scp_state::State;
 use tokio::{sync::watch, time::Instant};
 
 use super::Applications;
-use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
+use crate::{
+    consensus::{freshness, machine::Published, proposer::Proposer},
+    startup::services::Service,
+};
 
 /// Interval between reconciliations. It is short because it adds to the duration of a failover.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);

@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Applications;
-use crate::{proposer::Proposer, secrets, services::Service};
+use crate::{consensus::proposer::Proposer, identity::secrets, startup::services::Service};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which reports are looked at again while their application's previous update is running.

@@ -23,11 +23,10 @@ use tokio::{sync::watch, task::spawn_blocking, time::Instant};
 
 use super::Applications;
 use crate::{
-    encryption::await_project_key,
-    freshness,
+    consensus::{freshness, proposer::Proposer},
+    identity::encryption::await_project_key,
     outbound::smtp::{Session, city_relay},
-    proposer::Proposer,
-    services::Service,
+    startup::services::Service,
 };
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);

@@ -30,10 +30,9 @@ use super::{
     mail::{INTERVAL, scan},
 };
 use crate::{
-    freshness,
-    proposer::Proposer,
-    services::Service,
-    wire::{self, RetainMail, StoreMail},
+    consensus::{freshness, proposer::Proposer},
+    peers::wire::{self, RetainMail, StoreMail},
+    startup::services::Service,
 };
 
 /// Size of the parts in which a mail is copied. A slow link can carry one within the timeout.

@@ -44,7 +44,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_api::server::StaffLogins;
 use scp_app::Instances;
 use scp_cluster::PoolTraffic;
 use scp_drivers::Images;
@@ -59,12 +58,17 @@ use scp_model::{
     site::Issued,
 };
 use scp_router::{Health, Router};
+use scp_server::staff::StaffLogins;
 use scp_share::{IscsiTargets, Shares};
 use scp_volume::Volumes;
 use tokio::net::UnixStream;
 
 pub use self::driver::{InstanceDriver, VolumesAndShares};
-use crate::{config::Config, core::Core, issuer::Issuer, networks::TenantNetworks};
+use crate::{
+    identity::issuer::Issuer,
+    startup::{config::Config, core::Core},
+    workloads::networks::TenantNetworks,
+};
 
 /// Maximum size of a node's reply with log lines, well below a mesh frame.
 const LOG_BYTES_MAX: usize = 512 << 10;
@@ -89,9 +93,9 @@ pub struct Applications {
     /// The state from which the router got its configuration.
     routed: Mutex<Option<Arc<scp_state::State>>>,
     /// Set while this node is a member of a city.
-    pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
+    pub(crate) snapshots: Mutex<Weak<crate::workloads::snapshots::Snapshots>>,
     /// Set once this node is a member of a city.
-    published: Mutex<Option<crate::machine::Published>>,
+    published: Mutex<Option<crate::consensus::machine::Published>>,
     mail_failures: Mutex<mail::Failures>,
     /// Set while this node is a member of a city.
     staff_logins: Mutex<Weak<StaffLogins>>,
@@ -339,7 +343,8 @@ pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String
 /// The services other than volumes that other nodes reach through the gateway. `volumes` gives the volumes'
 /// paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn Others> {
-    let (router, databases) = (volumes.run.with_file_name("router"), crate::databases::behind_gate(volumes));
+    let (router, databases) =
+        (volumes.run.with_file_name("router"), crate::workloads::databases::behind_gate(volumes));
     Box::new(BehindGate { router, databases })
 }
 

@@ -22,7 +22,10 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::io::ReaderStream;
 
 use super::Applications;
-use crate::{freshness, proposer::Proposer, services::Service};
+use crate::{
+    consensus::{freshness, proposer::Proposer},
+    startup::services::Service,
+};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay for changes to settle. A server that has just joined reports its packages in several steps.

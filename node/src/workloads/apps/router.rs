@@ -25,14 +25,14 @@ use tokio::{
 
 use super::Applications;
 use crate::{
-    freshness,
-    issuer::{Issuer, is_replaced},
-    machine::Published,
-    proposer::Proposer,
-    renewal::ask_voters,
-    secrets::{self, Unreadable},
-    services::Service,
-    wire::CertifyRouter,
+    consensus::{freshness, machine::Published, proposer::Proposer},
+    identity::{
+        issuer::{Issuer, is_replaced},
+        renewal::ask_voters,
+        secrets::{self, Unreadable},
+    },
+    peers::wire::CertifyRouter,
+    startup::services::Service,
 };
 
 /// Interval between reconciliations, each of which also checks the router's health.

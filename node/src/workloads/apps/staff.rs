@@ -3,14 +3,14 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
-use scp_api::server::StaffLogins;
 use scp_router::staff;
+use scp_server::staff::StaffLogins;
 use tokio::{
     net::{UnixListener, UnixStream},
     task::JoinSet,
 };
 
-use crate::services::Service;
+use crate::startup::services::Service;
 
 pub(super) struct StaffSocket {
     run: PathBuf,

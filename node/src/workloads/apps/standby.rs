@@ -8,7 +8,7 @@ use scp_state::{State, feasibility::ban_of_app};
 use tokio::time::Instant;
 
 use super::Applications;
-use crate::{proposer::Proposer, services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before a retry. It is long because an attempt can write gigabytes before it fails.

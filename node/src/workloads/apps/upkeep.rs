@@ -13,7 +13,11 @@ use scp_state::State;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{Applications, find_support};
-use crate::{freshness, issuer::Issuer, machine::Published, proposer::Proposer, services::Service};
+use crate::{
+    consensus::{freshness, machine::Published, proposer::Proposer},
+    identity::issuer::Issuer,
+    startup::services::Service,
+};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -103,7 +107,7 @@ impl Service for Upkeep {
             return Ok(());
         }
         let state = self.published.state();
-        if self.ca_pem.as_ref().is_none_or(|pem| crate::issuer::is_replaced(&state, pem)) {
+        if self.ca_pem.as_ref().is_none_or(|pem| crate::identity::issuer::is_replaced(&state, pem)) {
             self.ca_pem = self.issuer.directory.load_https()?.map(|https| https.authority_pem());
         }
         if state.resources_of(Kind::AppSettings).next().is_some() {

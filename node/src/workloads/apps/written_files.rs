@@ -9,7 +9,7 @@ use scp_model::app::{InstanceKey, Mount};
 use scp_state::State;
 
 use super::Applications;
-use crate::machine::Published;
+use crate::consensus::machine::Published;
 
 /// The application's mounts for which each instance's files were last copied.
 pub(super) type EarlyCopies = BTreeMap<InstanceKey, Vec<Mount>>;

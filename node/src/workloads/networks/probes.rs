@@ -23,7 +23,10 @@ use scp_state::State;
 use tokio::{sync::watch, time::Instant};
 
 use super::{TenantNetworks, report};
-use crate::{freshness, proposer::Proposer, services::Service};
+use crate::{
+    consensus::{freshness, proposer::Proposer},
+    startup::services::Service,
+};
 
 pub struct NetworkProbes {
     pub networks: Arc<TenantNetworks>,

@@ -9,7 +9,7 @@ use std::{
 use scp_cluster::probe::FolderPlace;
 use scp_model::Digest;
 
-use crate::volume_backups::folders::look_here;
+use crate::workloads::volume_backups::folders::look_here;
 
 const NETWORK_FILE_SYSTEMS: [&str; 10] = [
     "nfs",

@@ -17,7 +17,7 @@ use scp_model::{Fact, Level, VmId, fact::RunState, verdict::redirects::Trail};
 use scp_state::State;
 
 pub use self::cache::ProbeCache;
-use crate::chunks::Engines;
+use crate::workloads::chunks::Engines;
 
 /// Returns an outcome for each target, in their order.
 pub(crate) async fn answer(

@@ -32,11 +32,10 @@ use tokio::{
 };
 
 use crate::{
-    chunks::Engines,
-    proposer::Proposer,
-    reboot::systemctl,
-    services::Service,
-    wire::{self, GetShutdownStage},
+    consensus::proposer::Proposer,
+    peers::wire::{self, GetShutdownStage},
+    startup::services::Service,
+    workloads::{chunks::Engines, reboot::systemctl},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

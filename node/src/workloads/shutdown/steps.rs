@@ -12,7 +12,10 @@ use scp_model::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::POLL_INTERVAL;
-use crate::{apps::InstanceDriver, chunks::Engines, proposer::Proposer};
+use crate::{
+    consensus::proposer::Proposer,
+    workloads::{apps::InstanceDriver, chunks::Engines},
+};
 
 /// Maximum number of passes over the guests. If libvirtd fails this often, the shutdown continues without it.
 const GUEST_PASSES_MAX: u32 = 20;

@@ -31,11 +31,13 @@ use uuid::Uuid;
 
 pub(crate) use self::upkeep::SnapshotUpkeep;
 use crate::{
-    chunks::Engines,
-    proposer::Proposer,
-    vm_capture::{HeldVolume, about, driver, failed, held_volume},
-    volume_capture::{SYNC_TIMEOUT, lineage, share_server, sync},
-    wire::{self, TakeSnapshot},
+    consensus::proposer::Proposer,
+    peers::wire::{self, TakeSnapshot},
+    workloads::{
+        chunks::Engines,
+        vm_capture::{HeldVolume, about, driver, failed, held_volume},
+        volume_capture::{SYNC_TIMEOUT, lineage, share_server, sync},
+    },
 };
 
 /// Timeout of a snapshot request. It exceeds the combined timeouts for freezing the guest, holding writes,

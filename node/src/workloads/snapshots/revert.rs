@@ -16,9 +16,11 @@ use scp_volume::{
 
 use super::{Snapshots, for_each, peers};
 use crate::{
-    live::LiveNodes,
-    vm_capture::{driver, failed},
-    volume_capture::lineage,
+    peers::live::LiveNodes,
+    workloads::{
+        vm_capture::{driver, failed},
+        volume_capture::lineage,
+    },
 };
 
 /// Maximum failed attempts of a revert. The pauses between them add up to more than a head needs to start and

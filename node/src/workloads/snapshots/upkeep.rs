@@ -21,7 +21,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Snapshots, peers, revert};
 use crate::{
-    chunks::Engines, freshness, live::LiveNodes, proposer::Proposer, services::Service, vm_capture::driver,
+    consensus::{freshness, proposer::Proposer},
+    peers::live::LiveNodes,
+    startup::services::Service,
+    workloads::{chunks::Engines, vm_capture::driver},
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);

@@ -21,9 +21,9 @@ use tokio_util::io::ReaderStream;
 
 use crate::{
     backups::Backups,
-    encryption,
-    proposer::Proposer,
-    wire::{self, CallError, ListBackups, LookAtFolder, Opening, PrepareFolder},
+    consensus::proposer::Proposer,
+    identity::encryption,
+    peers::wire::{self, CallError, ListBackups, LookAtFolder, Opening, PrepareFolder},
 };
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -44,9 +44,9 @@ use crate::{
         Backups,
         volumes::{Source, map_of},
     },
-    proposer::Proposer,
-    services::Service,
-    vm_capture, volume_capture,
+    consensus::proposer::Proposer,
+    startup::services::Service,
+    workloads::{vm_capture, volume_capture},
 };
 
 /// Interval at which schedules are checked.

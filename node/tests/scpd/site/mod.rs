@@ -7,21 +7,21 @@ pub mod tls;
 use std::{sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request};
-use scp_api::{
-    cluster::{Cluster, ClusterError},
-    server::{PasswordCost, password},
-};
+use scp_cluster::{Cluster, ClusterError};
 use scp_mesh::{Clock, IdentityDirectory, JoinToken, SystemClock, token::JoinSecret};
 use scp_model::{
     Actor, Answer, Command, DepartmentId, Digest, JoinTokenId, Name, NodeId, Proposal, RequestId, Timestamp,
     command::{CreateDepartment, CreateJoinToken},
 };
 use scp_node::{
-    config::{Accelerator, Config, Names},
-    daemon::{Daemon, NewCity},
-    local,
-    release::Release,
+    listeners::local,
+    startup::{
+        config::{Accelerator, Config, Names},
+        daemon::{Daemon, NewCity},
+        release::Release,
+    },
 };
+use scp_server::{PasswordCost, password};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tower::ServiceExt;
@@ -70,7 +70,7 @@ impl Server {
 async fn start_as(config: &Config, release: Release) -> anyhow::Result<Daemon> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let directory = IdentityDirectory::open(config.data_dir.join("identity"))?;
-    let mut server = scp_node::server::Server::open(config, clock.clone()).await?;
+    let mut server = scp_node::startup::server::Server::open(config, clock.clone()).await?;
     server.release = release;
     Daemon::start_on(server, config.clone(), clock, directory).await
 }
@@ -245,7 +245,7 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Sends a request that the local socket should refuse. Returns the HTTP status and the error body.
-pub async fn locally(server: &Server, path: &str, body: &str) -> (u16, scp_api::v1::Problem) {
+pub async fn locally(server: &Server, path: &str, body: &str) -> (u16, scp_client::v1::Problem) {
     ask_locally(server, path, body).await
 }
 

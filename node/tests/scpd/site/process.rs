@@ -6,7 +6,7 @@ use std::{
     sync::OnceLock,
 };
 
-use scp_api::{
+use scp_client::{
     client::Client,
     local::{LocalInit, LocalInitialised},
 };

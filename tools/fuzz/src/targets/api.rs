@@ -13,7 +13,7 @@ use axum::{
     http::{Request, StatusCode, header},
     response::Response,
 };
-use scp_api::{local, v1};
+use scp_client::{local, v1};
 use scp_model::{Actor, Command, FlavorId, Report, Timestamp, UserId, database::Engine, fact::ReportBatch};
 use scp_state::State;
 use serde::{Serialize, de::DeserializeOwned};

@@ -44,7 +44,7 @@ pub fn routing(state: &State, me: NodeId) -> Routing {
     state.apps().for_each(|app| builder.app(app));
     state.each::<LoadBalancer>().for_each(|(resource, balancer)| builder.balancer(resource, balancer));
     builder.shares();
-    state.each::<IscsiExport>().for_each(|(_, export)| builder.iscsi_export(export));
+    state.each::<IscsiExport>().for_each(|(resource, export)| builder.iscsi_export(resource, export));
     builder.certificates();
     if builder.routing.login_host.is_some() {
         builder.routing.disabled_accounts = state.disabled_accounts().map(str::to_owned).collect();
@@ -159,6 +159,8 @@ impl Builder<'_> {
             has_inner_tls: program.is_some_and(|program| program.has_inner_tls),
             holds_requests: app.spec.power == Power::Running
                 && live.is_some_and(|it| it.persistence.is_some()),
+            project: app.resource.project,
+            code: app.status.live.and_then(|live| app.status.releases.get(&live)?.code),
             ..Pool::default()
         };
         self.routing.pools.insert(pool_name(app.resource.key()), pool);
@@ -226,6 +228,7 @@ impl Builder<'_> {
             monitor,
             holds_requests,
             migrating,
+            project: resource.project,
             ..Pool::default()
         };
         self.routing.pools.insert(pool_name(resource.key()), pool);
@@ -278,15 +281,16 @@ impl Builder<'_> {
                         sources: None,
                     });
                 }
+                let backends = server.into_iter().collect();
                 self.routing
                     .pools
-                    .insert(pool, Pool { backends: server.into_iter().collect(), ..Pool::default() });
+                    .insert(pool, Pool { backends, project: resource.project, ..Pool::default() });
             }
         }
     }
 
     /// Adds the route to an export's iSCSI portal, but only on the node that serves the volume.
-    fn iscsi_export(&mut self, export: &IscsiExport) {
+    fn iscsi_export(&mut self, resource: &Resource, export: &IscsiExport) {
         let (state, me, volume) = (self.state, self.node.id, export.volume);
         let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
         let Some((network, address)) = inner else { return };
@@ -301,7 +305,8 @@ impl Builder<'_> {
         });
         let (namespace, address) = (Some(router.namespace()), (address, ISCSI_PORT).into());
         self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone(), sources: None });
-        self.routing.pools.insert(pool, Pool { backends: target.into_iter().collect(), ..Pool::default() });
+        let backends = target.into_iter().collect();
+        self.routing.pools.insert(pool, Pool { backends, project: resource.project, ..Pool::default() });
     }
 
     fn certificates(&mut self) {

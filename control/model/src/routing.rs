@@ -13,7 +13,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, network::IpRange, site::Monitor, staff::AccessRule,
+    Epoch, ImageId, ProjectId, ResourceId, ResourceKey, endpoint::NodeAddress, network::IpRange,
+    site::Monitor, staff::AccessRule,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +97,12 @@ pub struct Pool {
     /// The ids of backends whose connections are about to break. They get new ones only if no other backend is usable.
     #[serde(default)]
     pub migrating: BTreeSet<String>,
+    /// The project against whose share of the router the pool's clients count.
+    #[serde(default)]
+    pub project: Option<ProjectId>,
+    /// The code of an application's live release, by which a router knows that pages may have been removed on purpose.
+    #[serde(default)]
+    pub code: Option<ImageId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_cluster::probe::ShareUsage;
-use scp_model::verdict::{ServiceKind, ServiceState};
+use scp_model::verdict::{Concern, ServiceKind, ServiceState};
 
 use super::{
     Names, verdict,
@@ -96,6 +96,8 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
 
     let failing = services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked);
     of_each_project(failing).for_each(|checked| warn_of_failure(checked, names, out));
+    let changed = services.iter().filter(|checked| checked.verdict.concern.is_some());
+    of_each_project(changed).for_each(|checked| warn_of_concern(checked, names, out));
 
     let unchecked: Vec<_> =
         services.iter().filter(|checked| checked.verdict.state == ServiceState::Unchecked).collect();
@@ -137,6 +139,18 @@ fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
     if !is_in_maintenance {
         added.critical();
     }
+}
+
+fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
+    let Service { kind, id, name, project, .. } = &checked.service;
+    let Some(concern) = &checked.verdict.concern else { return };
+    let code = match concern {
+        Concern::PagesRemoved(_) => "pages_removed",
+        Concern::Slow(_) => "pages_slow",
+    };
+
+    let message = format!("{} {}: {}", kind.noun(), names.of(name, id), names.words(&concern.english()));
+    out.add(code, message, verdict::remedy(&concern.step(), *kind, id, names)).about(id).of_project(*project);
 }
 
 /// Returns a share's usage in percent, for bytes or inodes, whichever is fuller, and that resource's name.

@@ -1,6 +1,9 @@
 //! API view of a service's verdict: its cause and its next step in words.
 
-use scp_model::verdict::{DatabaseRefusal, ServiceKind, Step, Verdict};
+use scp_model::{
+    message,
+    verdict::{DatabaseRefusal, ServiceKind, Step, Verdict},
+};
 
 use super::Names;
 use crate::{probes::Service, v1};
@@ -30,10 +33,11 @@ pub(crate) fn bare_result(state: v1::ServiceState) -> v1::ProbeResult {
 }
 
 /// Words a step. Its command has the service's id, because unlike a name that works from any project.
-fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
+pub(super) fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
     match step {
         Step::Wait => "Wait: it continues by itself. See its progress: scpctl status".into(),
         Step::Inspect => inspection(kind, id),
+        Step::FindPages => format!("{}. {}", message::look_for_lost_pages().english(), inspection(kind, id)),
         Step::ExplainInstances => format!("See why: scpctl app explain {id}"),
         Step::StartServer(server) => format!("Start {server}, or wait for the failover: scpctl status"),
         Step::FinishUpgrade => "Finish the upgrade. See each server's release: scpctl node list".into(),

@@ -88,6 +88,12 @@ catalogue! {
     staff_directory_missing() = "staff cannot log in, because it has no directory";
     maintenance_page() = "its own page announces maintenance";
     requests_fail(failures, requests, why) = "{failures} of its last {requests} requests have failed: {why}";
+    pages_lost(why) = "pages that have worked are missing ({why})";
+    pages_removed(why) = "its new release lacks pages that visitors request ({why})";
+    pages_slow(slow, requests) = "{slow} of its last {requests} pages were far slower than usual";
+    look_for_lost_pages() = "Look for lost files or rewrite rules, such as those of .htaccess";
+    node_off_for_maintenance(name) = "node {name} is off for maintenance";
+    start_drained_node(name) = "When the work is done, start {name}; it rejoins automatically";
     page_returns(method, path, status) = "{method} {path} returns {status}";
     page_is_blank(method, path) = "{method} {path} returns an empty page";
     page_hangs(method, path) = "{method} {path} hangs";

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::{
     DatabaseRefusal, ServiceKind, ServiceState,
-    traffic::{Failing, Fault},
+    traffic::{Failing, Fault, Slowness},
 };
 use crate::{Name, message};
 
@@ -43,6 +43,8 @@ pub enum Cause {
     NoDirectory,
     Maintenance,
     Requests(Failing),
+    /// Most inner pages are missing or empty, although the live release has served them.
+    PagesLost(Failing),
     Dependency {
         kind: ServiceKind,
         id: String,
@@ -51,6 +53,30 @@ pub enum Cause {
     },
     /// A planned change, and what it has interrupted.
     Planned(Planned, Box<Cause>),
+}
+
+/// What has changed for the visitors of a service that works.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Concern {
+    /// The live release lacks most of the inner pages that visitors request, and an earlier one had them.
+    PagesRemoved(Failing),
+    Slow(Slowness),
+}
+
+impl Concern {
+    pub fn english(&self) -> String {
+        match self {
+            Self::PagesRemoved(failing) => message::pages_removed(requests_in_english(failing)).english(),
+            Self::Slow(Slowness { slow, requests }) => message::pages_slow(slow, requests).english(),
+        }
+    }
+
+    pub const fn step(&self) -> Step {
+        match self {
+            Self::PagesRemoved(_) => Step::FindPages,
+            Self::Slow(_) => Step::Inspect,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +103,8 @@ pub enum Step {
     Wait,
     /// Look at the service's log, members or replicas.
     Inspect,
+    /// Look for lost files or rewrite rules.
+    FindPages,
     ExplainInstances,
     StartServer(String),
     FinishUpgrade,
@@ -119,6 +147,7 @@ impl Cause {
             Self::DirectoryUnavailable(_) | Self::NoDirectory => "directory_unavailable",
             Self::Maintenance => "maintenance",
             Self::Requests(_) => "failing_requests",
+            Self::PagesLost(_) => "missing_pages",
             Self::Dependency { .. } => "dependency",
             Self::Planned(..) => "planned",
         }
@@ -127,6 +156,7 @@ impl Cause {
     pub fn step(&self) -> Step {
         match self {
             Self::Check(_) | Self::NoMember | Self::Requests(_) => Step::Inspect,
+            Self::PagesLost(_) => Step::FindPages,
             Self::ServerDown(server) => Step::StartServer(server.clone()),
             Self::DatabaseRefuses(refusal) => Step::AdmitClients(refusal.clone()),
             Self::OldRelease(_) => Step::FinishUpgrade,
@@ -188,7 +218,8 @@ impl Cause {
             | Self::NoMember
             | Self::DatabaseRefuses(_)
             | Self::RouterCutOff(_)
-            | Self::Requests(_) => true,
+            | Self::Requests(_)
+            | Self::PagesLost(_) => true,
             Self::Dependency { cause, .. } => cause.follows_from_pause(),
             Self::ServerDown(_)
             | Self::OldRelease(_)
@@ -225,6 +256,7 @@ impl Cause {
             Self::NoDirectory => message::staff_directory_missing().english(),
             Self::Maintenance => message::maintenance_page().english(),
             Self::Requests(failing) => requests_in_english(failing),
+            Self::PagesLost(failing) => message::pages_lost(requests_in_english(failing)).english(),
             Self::Dependency { kind, name, cause, .. } => {
                 format!("{} {name}: {}", kind.noun(), cause.english())
             }

@@ -9,6 +9,7 @@
 //! otherwise ─────────────────────────────────────────────────▶ Working
 //! ```
 //! The worst state wins. Among equals the first finding does, so a cause is reported instead of its effect.
+//! A service that works can have a [`Concern`], which is worth a warning and no alarm.
 
 mod cause;
 mod database;
@@ -17,9 +18,9 @@ pub mod redirects;
 mod tests;
 pub mod traffic;
 
-use self::traffic::Traffic;
+use self::traffic::{Missing, Traffic};
 pub use self::{
-    cause::{Cause, Planned, Step},
+    cause::{Cause, Concern, Planned, Step},
     database::DatabaseRefusal,
 };
 use crate::{Name, Timestamp};
@@ -113,6 +114,8 @@ pub struct Verdict {
     pub cause: Option<Cause>,
     /// The service itself answers. Any fault is then on the way to it or in some of its pages, and waiting will not end it.
     pub answers: bool,
+    /// `None` unless the service works.
+    pub concern: Option<Concern>,
 }
 
 impl Verdict {
@@ -139,10 +142,15 @@ impl Evidence {
         let is_in_maintenance = own.iter().any(|problem| problem.cause == Cause::Maintenance);
 
         own.extend(self.ways.iter().filter_map(|ways| self.problem_of_ways(ways)));
-        let failing = traffic::failing(&self.traffic, self.now.since_ms(self.serves_since));
-        own.extend(
-            failing.map(|failing| Problem { state: ServiceState::Degraded, cause: Cause::Requests(failing) }),
-        );
+        let age_ms_max = self.now.since_ms(self.serves_since);
+        let degraded = |cause| Problem { state: ServiceState::Degraded, cause };
+        own.extend(traffic::failing(&self.traffic, age_ms_max).map(Cause::Requests).map(degraded));
+        let mut concern = traffic::slowness(&self.traffic).map(Concern::Slow);
+        match traffic::missing(&self.traffic, age_ms_max) {
+            Some(Missing::Lost(failing)) => own.push(degraded(Cause::PagesLost(failing))),
+            Some(Missing::Removed(failing)) => concern = Some(Concern::PagesRemoved(failing)),
+            None => {}
+        }
 
         // A paused dependency and a maintenance page explain why requests fail, so these failures add nothing.
         if waits_for_dependency || is_in_maintenance {
@@ -152,8 +160,8 @@ impl Evidence {
 
         let problems = problems.into_iter().map(|problem| self.excused(problem));
         match problems.min_by_key(|problem| (problem.cause.is_old_release(), problem.state)) {
-            Some(Problem { state, cause }) => Verdict { state, cause: Some(cause), answers },
-            None => Verdict { state: ServiceState::Working, cause: None, answers },
+            Some(Problem { state, cause }) => Verdict { state, cause: Some(cause), answers, concern: None },
+            None => Verdict { state: ServiceState::Working, cause: None, answers, concern },
         }
     }
 

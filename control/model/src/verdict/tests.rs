@@ -6,7 +6,7 @@ use proptest::{
 };
 
 use super::{
-    traffic::{Answer, Recorder, Request},
+    traffic::{Answer, Purpose, Recorder, Request},
     *,
 };
 
@@ -33,12 +33,15 @@ fn needing(database: &Evidence, application: Evidence) -> Evidence {
     Evidence { dependencies: vec![dependency], ..application }
 }
 
+fn read(target: &str, visitor: u32) -> Request<'_> {
+    Request { method: "GET", target, visitor, is_front_page: false, purpose: Purpose::Unknown, code: None }
+}
+
 /// Twenty seconds in which five visitors get this status.
 fn traffic(status: u16) -> Vec<Traffic> {
     let mut recorder = Recorder::default();
     for second in 0..20 {
-        let request = Request { method: "GET", target: "/news", visitor: second % 5, is_front_page: false };
-        recorder.record(request, Answer::Status(status), 1, u64::from(second) * 1_000);
+        recorder.record(read("/news", second % 5), Answer::Status(status), 1, u64::from(second) * 1_000);
     }
     Vec::from_iter(recorder.report(20_000))
 }
@@ -67,6 +70,33 @@ fn failing_requests_degrade_a_service_that_passes_its_checks() {
     let expected = "20 of its last 20 requests have failed: GET /news returns 500";
     assert_eq!(said(&evidence), (ServiceState::Degraded, expected.into()));
     assert!(evidence.verdict().answers);
+}
+
+#[test]
+fn missing_pages_degrade_a_service_unless_a_new_release_has_removed_them() {
+    let verdict = |code: Option<crate::ImageId>| {
+        let mut recorder = Recorder::default();
+        for second in 0..60u32 {
+            let request = read(["/news", "/fees", "/hours"][second as usize % 3], second % 5);
+            let now_ms = u64::from(second) * 1_000;
+            match second {
+                0..30 => recorder.record(request, Answer::Status(200), 1, now_ms),
+                _ => recorder.record(Request { code, ..request }, Answer::Status(404), 1, now_ms),
+            };
+        }
+        Evidence { traffic: Vec::from_iter(recorder.report(59_000)), ..with_checks(vec![]) }.verdict()
+    };
+
+    let lost = verdict(None);
+    assert_eq!((lost.state, lost.step()), (ServiceState::Degraded, Some(Step::FindPages)));
+    assert_eq!(
+        lost.cause.expect("it is degraded").english(),
+        "pages that have worked are missing (30 of its last 30 requests have failed: GET /news returns 404)"
+    );
+
+    let removed = verdict(Some(crate::ImageId::from_u128(2)));
+    assert_eq!(removed.state, ServiceState::Working);
+    assert!(matches!(removed.concern, Some(Concern::PagesRemoved(_))));
 }
 
 #[test]

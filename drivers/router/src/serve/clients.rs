@@ -1,4 +1,6 @@
-//! Counts client connections, in all and for each address.
+//! Counts client connections: in all, for each address, and for each project.
+//!
+//! Only a request shows whose a connection to a web port is. It then counts for that project, also while it is idle.
 
 use std::{
     collections::HashMap,
@@ -8,7 +10,7 @@ use std::{
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use scp_host::lock;
-use scp_model::network::IpRange;
+use scp_model::{ProjectId, fair::Occupancy, network::IpRange};
 
 use crate::Limits;
 
@@ -27,6 +29,17 @@ struct Counts {
     total: usize,
     refused: u64,
     by_client: HashMap<IpAddr, usize>,
+    by_project: HashMap<ProjectId, usize>,
+}
+
+impl Counts {
+    fn release(&mut self, project: Option<ProjectId>) {
+        if let Some(project) = project
+            && let Some(count @ 2..) = self.by_project.remove(&project)
+        {
+            self.by_project.insert(project, count - 1);
+        }
+    }
 }
 
 /// One counted connection.
@@ -34,6 +47,7 @@ pub(super) struct Permit {
     clients: Arc<Clients>,
     client: IpAddr,
     client_max: usize,
+    project: Mutex<Option<ProjectId>>,
 }
 
 impl Clients {
@@ -64,7 +78,7 @@ impl Clients {
         }
         counts.total += 1;
         counts.by_client.insert(client, of_client + 1);
-        Some(Permit { clients: self.clone(), client, client_max })
+        Some(Permit { clients: self.clone(), client, client_max, project: Mutex::default() })
     }
 
     pub fn count(&self) -> usize {
@@ -82,12 +96,37 @@ impl Permit {
     pub fn another(&self) -> Option<Self> {
         self.clients.permit(self.client, self.client_max)
     }
+
+    /// Counts the connection for a project from now on. Returns false if that project has used up its share.
+    pub fn charge(&self, project: Option<ProjectId>) -> bool {
+        let Some(project) = project else { return true };
+        let mut charged = lock(&self.project);
+        if *charged == Some(project) {
+            return true;
+        }
+
+        let mut counts = lock(&self.clients.counts);
+        let held = counts.by_project.get(&project).copied().unwrap_or(0);
+        let others = counts.total - 1;
+        let occupancy =
+            Occupancy { total: self.clients.total_max as u64, taken: others as u64, held: held as u64 };
+        if !occupancy.admits(1) {
+            counts.refused += 1;
+            return false;
+        }
+
+        counts.release(charged.replace(project));
+        counts.by_project.insert(project, held + 1);
+        true
+    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        let project = *lock(&self.project);
         let mut counts = lock(&self.clients.counts);
         counts.total -= 1;
+        counts.release(project);
         if let Some(count @ 2..) = counts.by_client.remove(&self.client) {
             counts.by_client.insert(self.client, count - 1);
         }
@@ -101,4 +140,34 @@ fn raise_file_limit() -> u64 {
     let set = |files| setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum: Some(files) });
     let _ = set(hard.max(FILES_WANTED)).or_else(|_| set(hard));
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn one_project_leaves_a_quarter_of_the_connections_to_the_others() {
+        let clients = Arc::new(Clients { total_max: 32, per_client_max: 32, counts: Mutex::default() });
+        let connect = |project: u128| {
+            let permit = clients.admit(Ipv4Addr::LOCALHOST.into(), &[])?;
+            permit.charge(Some(ProjectId::from_u128(project))).then_some(permit)
+        };
+        let all_of = |project: u128| -> Vec<Permit> { std::iter::from_fn(|| connect(project)).collect() };
+
+        let hung = all_of(1);
+        let neighbour = all_of(2);
+        assert_eq!([hung.len(), neighbour.len()], [24, 2]);
+        assert!(hung[0].charge(Some(ProjectId::from_u128(1))), "an open connection may go on");
+
+        // A proxy uses one connection for several projects.
+        assert!(!neighbour[0].charge(Some(ProjectId::from_u128(1))));
+        assert!(neighbour[0].charge(Some(ProjectId::from_u128(3))));
+        assert!(connect(2).is_some());
+
+        drop((hung, neighbour));
+        assert!(lock(&clients.counts).by_project.is_empty());
+    }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use scp_host::lock;
 use scp_model::{
+    ImageId, ProjectId,
     routing::{self, Check},
     verdict::traffic::{Answer, Recorder, Request, Traffic},
 };
@@ -42,6 +43,8 @@ pub(super) struct Pool {
     pub has_inner_tls: bool,
     pub holds_requests: bool,
     pub migrating: BTreeSet<String>,
+    pub project: Option<ProjectId>,
+    pub code: Option<ImageId>,
     is_round_robin: bool,
     pub monitor: Option<scp_model::site::Monitor>,
     /// The name of the sticky session cookie. It differs between pools, because one host may have several pools.
@@ -75,6 +78,8 @@ impl Pool {
             has_inner_tls: spec.has_inner_tls,
             holds_requests: spec.holds_requests,
             migrating: spec.migrating.clone(),
+            project: spec.project,
+            code: spec.code,
             is_round_robin: spec.is_round_robin,
             monitor: spec.monitor.clone(),
             cookie: spec

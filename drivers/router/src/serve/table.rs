@@ -8,7 +8,7 @@ use std::{
 };
 
 use scp_model::{
-    ResourceId,
+    Kind, ProjectId, ResourceId, ResourceKey,
     endpoint::NodeAddress,
     network::IpRange,
     routing::{self, Routing},
@@ -102,6 +102,10 @@ impl Table {
 
     pub fn has_route_of(&self, host: &str, owner: ResourceId) -> bool {
         self.routes.get(host).is_some_and(|routes| routes.iter().any(|route| route.owner == owner))
+    }
+
+    pub fn project_of_app(&self, app: ResourceId) -> Option<ProjectId> {
+        self.pools.get(&routing::pool_name(ResourceKey { kind: Kind::App, id: app }))?.project
     }
 
     pub fn close_backends_missing_from(&self, new: &Self) {

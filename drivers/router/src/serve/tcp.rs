@@ -46,6 +46,10 @@ pub(super) fn spawn(
     address: IpAddr,
 ) {
     let Some(permit) = server.clients.admit(address, &server.table().trusted_proxies) else { return };
+    if !permit.charge(server.table().pools.get(&pool).and_then(|pool| pool.project)) {
+        return;
+    }
+
     let (connections, server) = (&server.connections, server.clone());
     connections.spawn(async move {
         let _permit = permit;

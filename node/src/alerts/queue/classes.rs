@@ -37,6 +37,7 @@ impl Class {
                 | "database_needs_help"
                 | "database_out_of_memory"
                 | "keeps_failing"
+                | "pages_slow"
                 | "service_failing"
                 | "share_fills_up"
                 | "slow_disk",

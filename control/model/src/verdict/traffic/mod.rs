@@ -11,12 +11,15 @@
 //! | has never worked | if three visitors have them, or one keeps failing at a write or at several pages; never those of a scanner |
 //!
 //! The service fails if these are too large a share of its requests, or if a page that has worked now fails every time.
+//! [`missing`] and [`slowness`] judge the pages that still answer.
 //!
 //! # Caveats
 //! - A new router process knows no page, and applies the second row until it has served them.
 //! - Anybody who knows a URL that fails can pose as three visitors. The alert is then true, but not urgent.
 
+mod content;
 mod recorder;
+mod request;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +27,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::recorder::{Answer, Recorder, Request};
+use self::content::Views;
+pub use self::{
+    content::{Missing, Slowness, missing, slowness},
+    recorder::{Answer, Recorder},
+    request::{Purpose, Request},
+};
 
 /// The periods in which requests are judged. The shortest one with enough requests decides.
 const WINDOWS_MS: [u64; 3] = [30_000, 60_000, MEMORY_MS];
@@ -57,6 +65,8 @@ pub struct Traffic {
     successes: BTreeMap<u32, Success>,
     scanners: BTreeSet<u32>,
     usual: Counts,
+    /// The number of inner pages that have often had content.
+    regular_pages: usize,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +81,7 @@ struct Slot {
     start_ms: u64,
     served: u64,
     failures: Vec<Failures>,
+    views: Views,
 }
 
 /// One visitor's failures at one page.
@@ -117,7 +128,7 @@ pub struct Failing {
 impl Traffic {
     /// The size of the report, in records of about a hundred bytes.
     pub fn records(&self) -> usize {
-        self.slots.iter().map(|slot| 1 + slot.failures.len()).sum()
+        self.slots.iter().map(|slot| 1 + slot.failures.len() + slot.views.misses.len()).sum()
     }
 
     fn age_ms(&self, at_ms: u64) -> u64 {

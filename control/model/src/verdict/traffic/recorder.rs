@@ -2,12 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{CONNECTIONS, Counts, Failures, Fault, MEMORY_MS, PERCENT_MIN, Slot, Success, Traffic};
+use super::{
+    CONNECTIONS, Counts, Failures, Fault, MEMORY_MS, PERCENT_MIN, Purpose, Request, Slot, Success, Traffic,
+    content::{Content, Miss},
+};
 
 const SLOT_MS: u64 = 10_000;
 /// Maximum number of rows in a slot, and of those that pages which have never worked may take. More would not change the verdict.
 const ROWS_MAX: usize = 24;
 const NEW_ROWS_MAX: usize = 16;
+/// Maximum number of a slot's examples of missing pages.
+const MISSES_MAX: usize = 8;
 /// Maximum number of pages that are known to work. The most used stay.
 const PAGES_MAX: usize = 128;
 const USES_MAX: u8 = 8;
@@ -22,27 +27,14 @@ const SCANNER_POINTS: u8 = 8;
 const SCANNER_FORGOTTEN_AFTER_MS: u64 = 600_000;
 /// A request hangs if it has waited this long, and twice as long as the page's slow answers take.
 const HANGS_MS_MIN: u64 = 2_000;
+/// The time for which a script's request may be a long poll. They end within the minute that proxies usually allow.
+const POLLS_MS_MAX: u64 = 65_000;
 /// A page has recovered after this many successes in a row, plus several times the number between its failures.
 const RECOVERED_AFTER: u64 = 3;
 const RECOVERED_AFTER_GAPS: u64 = 8;
 /// The usual share is learned a minute at a time, and follows about this many requests.
 const LEARNED_EVERY_MS: u64 = 60_000;
 const USUAL_REQUESTS_MAX: u64 = 100_000;
-/// Only the start of a URL or a header is hashed, which bounds the work for a request.
-const HASHED_BYTES_MAX: usize = 256;
-const PATH_BYTES_MAX: usize = 80;
-
-/// A visitor's request.
-#[derive(Debug, Clone, Copy)]
-pub struct Request<'a> {
-    pub method: &'a str,
-    /// The path and the query.
-    pub target: &'a str,
-    /// The hash of what tells this visitor from others: see [`Request::visitor`].
-    pub visitor: u32,
-    /// The request is for the front page, and has no login. It is a page of its own, because a site may refuse only those.
-    pub is_front_page: bool,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
@@ -55,50 +47,6 @@ pub enum Answer {
     Unreachable,
 }
 
-/// FNV-1a.
-fn hash(bytes: impl Iterator<Item = u8>) -> u32 {
-    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
-}
-
-/// The bytes of a URL, with `*` for each word that has a digit.
-fn without_ids(url: &str) -> impl Iterator<Item = u8> {
-    let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte);
-    let bytes = &url.as_bytes()[..url.len().min(HASHED_BYTES_MAX)];
-    bytes.split_inclusive(is_separator).flat_map(move |piece| {
-        let (word, separator) =
-            piece.split_at(piece.len() - usize::from(piece.last().is_some_and(is_separator)));
-        let word: &[u8] = if word.iter().any(u8::is_ascii_digit) { b"*" } else { word };
-        word.iter().chain(separator).copied()
-    })
-}
-
-impl Request<'_> {
-    /// Identifies a visitor by its address and some headers, because many people can share an address.
-    pub fn visitor(traits: &[&[u8]]) -> u32 {
-        hash(traits.iter().flat_map(|bytes| bytes.iter().take(HASHED_BYTES_MAX)).copied())
-    }
-
-    fn page(&self) -> u32 {
-        let front = self.is_front_page.then_some(0);
-        hash(self.method.bytes().chain(without_ids(self.target)).chain(front)).max(CONNECTIONS + 1)
-    }
-
-    fn url(&self) -> u32 {
-        hash(self.target.bytes().take(HASHED_BYTES_MAX))
-    }
-
-    /// The page's name in messages. It has no id and none of the query's values, which may be personal.
-    fn path(&self) -> String {
-        let shown = without_ids(self.target).filter(u8::is_ascii_graphic).take(PATH_BYTES_MAX);
-        let url: String = shown.map(char::from).collect();
-        let Some((path, query)) = url.split_once('?') else { return url };
-        match query.split_once('=') {
-            Some((name, _)) => format!("{path}?{name}=*"),
-            None => format!("{path}?*"),
-        }
-    }
-}
-
 /// A page that has worked.
 #[derive(Debug, Default)]
 struct Page {
@@ -106,7 +54,13 @@ struct Page {
     uses: u8,
     /// The time of a recent slow answer. It shrinks with each quicker one.
     slow_ms: u64,
+    /// A script's request has been answered late, so the page may be a long poll.
+    has_kept_script_waiting: bool,
     trouble: Option<Trouble>,
+    content: Content,
+    is_inner: bool,
+    /// A slot may have a miss of this page.
+    is_missed: bool,
 }
 
 /// A page's failures since it last recovered.
@@ -141,6 +95,14 @@ impl Page {
     fn used_ms(&self) -> u64 {
         self.trouble.as_ref().map_or(0, |trouble| trouble.last_ms).max(self.success.at_ms)
     }
+}
+
+/// Whether a request has waited too long. `page` is `None` if it has never worked.
+fn hangs(request: Request<'_>, page: Option<&Page>, waited_ms: u64) -> bool {
+    let is_always_quick = page.is_some_and(|page| page.uses == USES_MAX && !page.has_kept_script_waiting);
+    let may_be_poll = request.purpose == Purpose::Background && !is_always_quick;
+    let patience_ms = if may_be_poll { POLLS_MS_MAX } else { HANGS_MS_MIN };
+    waited_ms >= patience_ms.max(page.map_or(0, |page| 2 * page.slow_ms)) && !request.awaits_event()
 }
 
 /// A visitor that has requested pages which have never worked.
@@ -180,14 +142,20 @@ impl Recorder {
         }
 
         let key = request.page();
+        match answer {
+            Answer::Status(status @ (403 | 404 | 410)) => {
+                self.miss(key, request, Fault::Status(status), now_ms)
+            }
+            Answer::Blank => self.miss(key, request, Fault::Blank, now_ms),
+            Answer::Status(_) | Answer::Awaited | Answer::Unreachable => {}
+        }
+
         let page = self.pages.get(&key);
-        // Refusals and empty pages are ordinary answers, except from a front page that has had content.
+        // Refusals and empty pages are no failures, except from a front page that has had content.
         let is_known_front_page = request.is_front_page && page.is_some();
 
         match answer {
-            Answer::Awaited if waited_ms < HANGS_MS_MIN.max(page.map_or(0, |page| 2 * page.slow_ms)) => {
-                return false;
-            }
+            Answer::Awaited if !hangs(request, page, waited_ms) => return false,
             Answer::Awaited => self.fail(key, request, Fault::Hang, now_ms),
             Answer::Unreachable => self.fail(CONNECTIONS, request, Fault::Unreachable, now_ms),
             Answer::Status(status @ 500..) => self.fail(key, request, Fault::Status(status), now_ms),
@@ -202,7 +170,17 @@ impl Recorder {
             Answer::Status(400..) => {}
             Answer::Blank if is_known_front_page => self.fail(key, request, Fault::Blank, now_ms),
             Answer::Blank if request.is_front_page => self.slot(now_ms).served += 1,
-            Answer::Status(_) | Answer::Blank => self.succeed(key, request, waited_ms, now_ms),
+            Answer::Blank => self.succeed(key, request, waited_ms, now_ms),
+            Answer::Status(_) => {
+                let is_repetition = page.is_some_and(|page| {
+                    page.success.visitor == request.visitor && page.success.url == request.url()
+                });
+                if !is_repetition && request.is_inner_page() {
+                    self.slot(now_ms).views.found += 1;
+                }
+                self.succeed(key, request, waited_ms, now_ms);
+                self.note_content(key, request, waited_ms, now_ms);
+            }
         }
         true
     }
@@ -227,6 +205,11 @@ impl Recorder {
             slots,
             scanners: scanners.map(|(visitor, _)| *visitor).collect(),
             usual: self.usual,
+            regular_pages: self
+                .pages
+                .values()
+                .filter(|page| page.is_inner && page.content.is_regular())
+                .count(),
         })
     }
 
@@ -284,8 +267,62 @@ impl Recorder {
         let believed_ms =
             if page.uses < USES_MAX { waited_ms } else { waited_ms.min(2 * page.slow_ms + HANGS_MS_MIN / 2) };
         page.slow_ms = believed_ms.max(page.slow_ms * 7 / 8);
+        page.has_kept_script_waiting |= request.purpose == Purpose::Background && waited_ms >= HANGS_MS_MIN;
         if page.recovers() || is_first {
             self.forget_failures(key);
+        }
+    }
+
+    /// Notes that a page which has just succeeded had content, or a redirect.
+    fn note_content(&mut self, key: u32, request: Request<'_>, waited_ms: u64, now_ms: u64) {
+        if !request.is_document() {
+            return;
+        }
+        let Some(page) = self.pages.get_mut(&key) else { return };
+
+        // The time of a write includes its upload.
+        let is_timed = request.method == "GET" && (waited_ms < HANGS_MS_MIN || !request.awaits_event());
+        let is_slow = is_timed && page.content.time(waited_ms, now_ms);
+        page.content.add(page.success.url, request.code);
+        page.is_inner = request.is_inner_page();
+        if std::mem::take(&mut page.is_missed) {
+            self.slots.iter_mut().for_each(|slot| slot.views.misses.retain(|miss| miss.page != key));
+        }
+
+        let views = &mut self.slot(now_ms).views;
+        views.timed += u64::from(is_timed);
+        views.slow += u64::from(is_slow);
+    }
+
+    /// Records a refusal or an empty answer, if the visitor could expect an inner page's content.
+    fn miss(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+        let Some(page) = self.pages.get_mut(&key) else { return };
+        // Strangers guess ids, and a site may refuse them on purpose.
+        let is_expected = self.admitted.contains(&request.visitor)
+            || (fault != Fault::Status(403) && page.content.was_at(request.url()));
+        if !(is_expected && page.content.exists() && request.is_inner_page()) {
+            return;
+        }
+        page.is_missed = true;
+        let follows_release = page.content.code != request.code;
+
+        let address = request.address();
+        let views = &mut self.slot(now_ms).views;
+        if views.misses.iter().any(|miss| miss.address == address && miss.visitor == request.visitor) {
+            return;
+        }
+        views.missed += 1;
+        if views.misses.len() < MISSES_MAX {
+            views.misses.push(Miss {
+                page: key,
+                address,
+                visitor: request.visitor,
+                method: request.method_name(),
+                path: request.path(),
+                fault,
+                follows_release,
+                at_ms: now_ms,
+            });
         }
     }
 
@@ -315,7 +352,7 @@ impl Recorder {
                     page: key,
                     visitor: request.visitor,
                     url,
-                    method: request.method.chars().take(PATH_BYTES_MAX).collect(),
+                    method: request.method_name(),
                     path: request.path(),
                     fault,
                     count: 1,
@@ -361,6 +398,6 @@ impl Recorder {
     pub(super) fn entries(&self) -> usize {
         self.pages.len()
             + self.strays.len()
-            + self.slots.iter().map(|slot| slot.failures.len()).sum::<usize>()
+            + self.slots.iter().map(|slot| slot.failures.len() + slot.views.misses.len()).sum::<usize>()
     }
 }

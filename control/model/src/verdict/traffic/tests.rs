@@ -9,6 +9,10 @@ const OK: Answer = Answer::Status(200);
 const ERROR: Answer = Answer::Status(500);
 const MISSING: Answer = Answer::Status(404);
 
+fn read(target: &str, visitor: u32) -> Request<'_> {
+    Request { method: "GET", target, visitor, is_front_page: false, purpose: Purpose::Unknown, code: None }
+}
+
 /// A service behind some routers, which take requests in turn.
 struct Site {
     routers: Vec<Recorder>,
@@ -31,9 +35,16 @@ impl Site {
         (mixed ^ (mixed >> 31)) >> 8
     }
 
+    fn reports(&self) -> Vec<Traffic> {
+        self.routers.iter().filter_map(|router| router.report(self.now_ms)).collect()
+    }
+
     fn failing(&self) -> Option<Failing> {
-        let reports: Vec<_> = self.routers.iter().filter_map(|router| router.report(self.now_ms)).collect();
-        failing(&reports, u64::MAX)
+        let reports = self.reports();
+        failing(&reports, u64::MAX).or_else(|| match missing(&reports, u64::MAX)? {
+            Missing::Lost(failing) => Some(failing),
+            Missing::Removed(_) => None,
+        })
     }
 
     /// Sends `rate` requests a second, and returns for each second whether the service is failing after it. `visit` gets the
@@ -46,7 +57,7 @@ impl Site {
                 let (visitor, line, answer) = visit(self.requests, self.random());
                 let (method, target) = line.split_once(' ').expect("a method and a URL");
                 let visitor = Request::visitor(&[&visitor.to_le_bytes()]);
-                let request = Request { method, target, visitor, is_front_page: line == "GET /" };
+                let request = Request { method, is_front_page: line == "GET /", ..read(target, visitor) };
                 let waited_ms = if answer == Answer::Awaited { 5_000 } else { 20 };
                 let router = self.random() as usize % self.routers.len();
                 self.routers[router].record(request, answer, waited_ms, self.now_ms);
@@ -221,16 +232,16 @@ fn a_failover_of_a_few_seconds_is_no_outage() {
 #[test]
 fn a_page_that_always_takes_long_does_not_hang() {
     let mut recorder = Recorder::default();
-    let poll = Request { method: "GET", target: "/poll", visitor: 1, is_front_page: false };
-    recorder.record(poll, OK, 25_000, 0);
-    assert!(!recorder.record(poll, Answer::Awaited, 20_000, 20_000));
-    assert!(recorder.record(poll, Answer::Awaited, 80_000, 80_000));
+    let report = read("/report", 1);
+    recorder.record(report, OK, 25_000, 0);
+    assert!(!recorder.record(report, Answer::Awaited, 20_000, 20_000));
+    assert!(recorder.record(report, Answer::Awaited, 80_000, 80_000));
 }
 
 #[test]
 fn one_patient_visitor_does_not_hide_that_a_quick_page_hangs() {
     let mut recorder = Recorder::default();
-    let news = Request { method: "GET", target: "/news", visitor: 1, is_front_page: false };
+    let news = read("/news", 1);
     for waited_ms in [50; 20].into_iter().chain([25_000]) {
         recorder.record(news, OK, waited_ms, 0);
     }
@@ -240,7 +251,7 @@ fn one_patient_visitor_does_not_hide_that_a_quick_page_hangs() {
 #[test]
 fn a_front_page_may_refuse_visitors_who_have_not_logged_in() {
     let mut recorder = Recorder::default();
-    let staff = Request { method: "GET", target: "/", visitor: 0, is_front_page: false };
+    let staff = read("/", 0);
     recorder.record(staff, OK, 50, 0);
     for second in 1..30 {
         let anonymous = Request { visitor: second, is_front_page: true, ..staff };
@@ -274,4 +285,122 @@ fn the_record_is_bounded_and_keeps_the_pages_that_people_use() {
     });
     assert!(site.routers[0].entries() < 600);
     assert!(site.fails(3, shopping(1, [OK, ERROR, OK])));
+}
+
+/// Eight visitors read the front page, a style sheet and `pages` inner pages in turn. The first `gone` of those get `answer`.
+fn reading(pages: u64, gone: u64, answer: Answer) -> impl Fn(u64, u64) -> Visit {
+    move |number, random| match number % (pages + 2) {
+        page if page < pages => {
+            (random % 8, format!("GET /{}", word(page)), if page < gone { answer } else { OK })
+        }
+        page if page == pages => (random % 8, "GET /style.css".into(), OK),
+        _ => (random % 8, "GET /".into(), OK),
+    }
+}
+
+/// A site whose routers know all of its pages and visitors.
+fn well_read(routers: usize, pages: u64) -> Site {
+    let mut site = Site::new(routers, 7);
+    assert!(site.stays_fine(10, reading(pages, 0, OK)));
+    site
+}
+
+#[test]
+fn inner_pages_that_vanish_are_reported_until_they_return() {
+    for answer in [MISSING, Answer::Status(403), Answer::Status(410), Answer::Blank] {
+        for (routers, pages) in [(1, 2), (3, 10)] {
+            let mut site = well_read(routers, pages);
+            assert!(site.fails(4, reading(pages, pages, answer)), "{answer:?}, {pages} pages");
+            assert!(site.recovers(4, reading(pages, 0, OK)), "{answer:?}, {pages} pages");
+        }
+    }
+}
+
+#[test]
+fn pages_with_ids_that_vanish_are_reported() {
+    let mut site = Site::new(1, 8);
+    assert!(site.stays_fine(4, shopping(8, [OK; 3])));
+    assert!(site.fails(4, shopping(8, [OK, MISSING, MISSING])));
+}
+
+#[test]
+fn an_editor_may_delete_pages() {
+    assert!(well_read(1, 10).stays_fine(4, reading(10, 4, MISSING)));
+    // Nobody requests another page than the two deleted ones.
+    assert!(well_read(1, 10).stays_fine(4, reading(2, 2, MISSING)));
+
+    let shared = |answer| {
+        move |number: u64, random: u64| match number % 2 {
+            0 => (random % 8, "GET /".to_owned(), OK),
+            _ => (random % 8, format!("GET /fair?fbclid={number}"), answer),
+        }
+    };
+    let mut site = Site::new(1, 9);
+    assert!(site.stays_fine(4, shared(OK)));
+    assert!(site.stays_fine(4, shared(MISSING)));
+}
+
+#[test]
+fn one_crawler_or_refused_strangers_prove_no_loss_of_pages() {
+    let page = |number: u64| format!("GET /{}", word(number % 10));
+    assert!(well_read(1, 10).stays_fine(4, |number, _| (100, page(number), MISSING)));
+    assert!(well_read(1, 10).stays_fine(4, |number, random| (
+        100 + random % 8,
+        page(number),
+        Answer::Status(403)
+    )));
+
+    let mut site = Site::new(1, 10);
+    site.run(30, 3, shopping(8, [OK; 3]));
+    let guessed = |number: u64, random: u64| {
+        (100 + random % 8, format!("GET /index.php?page=order&id={number}"), MISSING)
+    };
+    assert!(site.stays_fine(4, guessed));
+}
+
+#[test]
+fn long_polls_and_streams_do_not_hang() {
+    let mut recorder = Recorder::default();
+    let stream = Request { purpose: Purpose::Stream, ..read("/events", 1) };
+    assert!(!recorder.record(stream, Answer::Awaited, 200_000, 0));
+    assert!(!recorder.record(read("/changes?feed=longpoll", 1), Answer::Awaited, 200_000, 0));
+    let opened = Request { purpose: Purpose::Navigation, ..read("/polling-stations", 1) };
+    assert!(recorder.record(opened, Answer::Awaited, 5_000, 0));
+
+    // A script's first request may wait, and so may those after a burst of events.
+    let chat = Request { purpose: Purpose::Background, ..read("/chat", 1) };
+    assert!(!recorder.record(chat, Answer::Awaited, 40_000, 0));
+    for waited_ms in [25_000].into_iter().chain([10; 100]) {
+        recorder.record(chat, OK, waited_ms, 0);
+    }
+    assert!(!recorder.record(chat, Answer::Awaited, 40_000, 0));
+    assert!(recorder.record(chat, Answer::Awaited, 80_000, 0));
+
+    let search = Request { target: "/search", ..chat };
+    for _ in 0..10 {
+        recorder.record(search, OK, 10, 0);
+    }
+    assert!(recorder.record(search, Answer::Awaited, 5_000, 0));
+}
+
+#[test]
+fn pages_are_slow_if_they_take_far_longer_than_usual_for_more_than_a_moment() {
+    // A page takes each time for so many seconds.
+    let after = |periods: &[(u64, u64)]| {
+        let mut recorder = Recorder::default();
+        let mut now_ms = 0;
+        for &(waited_ms, seconds) in periods {
+            for _ in 0..seconds {
+                now_ms += 1_000;
+                recorder.record(read("/news", 1), OK, waited_ms, now_ms);
+            }
+        }
+        slowness(&Vec::from_iter(recorder.report(now_ms)))
+    };
+    assert_eq!(after(&[(100, 60), (3_000, 59)]), Some(Slowness { slow: 30, requests: 30 }));
+    assert!(after(&[(100, 60), (3_000, 3_600)]).is_some());
+    assert_eq!(after(&[(100, 60), (3_000, 20)]), None);
+    assert_eq!(after(&[(100, 60), (3_000, 60), (100, 30)]), None);
+    assert_eq!(after(&[(10, 60), (900, 60)]), None);
+    assert_eq!(after(&[(3_000, 120)]), None);
 }

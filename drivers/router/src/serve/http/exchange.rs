@@ -23,7 +23,7 @@ use super::{
     visitor::{Hop, Visitor},
     watch::{self, Watch},
 };
-use crate::serve::{backend::Lease, tcp::Opened};
+use crate::serve::{backend::Lease, clients::Permit, table::Route, tcp::Opened};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
@@ -37,7 +37,7 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
     let permit = is_concurrent.then(|| client.permit.another()).flatten();
     let mut response = match is_concurrent && permit.is_none() {
         true => pages::error(Failure::TooManyRequests, ""),
-        false => route(client, request, &mut record).await,
+        false => route(client, permit.as_ref().unwrap_or(&client.permit), request, &mut record).await,
     };
     if let Some(record) = &mut record {
         record.set_status(response.status());
@@ -55,6 +55,7 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
 
 async fn route(
     client: &Arc<Client>,
+    permit: &Permit,
     request: Request<Incoming>,
     record: &mut Option<Record>,
 ) -> Response<Content> {
@@ -75,8 +76,15 @@ async fn route(
     let route = table.route(&host.name, head.uri.path()).filter(|_| is_allowed && !is_login).cloned();
     let https_port = table.https_port;
     drop(table);
+    let project = route.as_ref().and_then(|route| route.pool.as_ref()?.project);
     let needs_https = route.as_ref().map_or(is_login, |it| !it.allows_http);
     *record = route.map(|route| Record::new(client.clone(), visitor.text.clone(), route, &head));
+    if let Some(record) = record.as_ref()
+        && !permit.charge(project)
+    {
+        return turn_away(record.route.clone(), &visitor, &host.name, &head);
+    }
+
     let answered = match record {
         _ if needs_https && visitor.scheme == Scheme::Http => match visitor.hop {
             Hop::Direct => Ok(pages::redirect(&head, &host.name, https_port)),
@@ -91,6 +99,17 @@ async fn route(
         None => Err(Failure::NoRoute),
     };
     answered.unwrap_or_else(|failure| pages::error(failure, &host.name))
+}
+
+/// Refuses a request beyond its project's share, and frees its connection.
+fn turn_away(route: Arc<Route>, visitor: &Visitor, host: &str, head: &Parts) -> Response<Content> {
+    Watch::new(route, watch::visitor_of(visitor, head), head).finish(&Err(Failure::Overloaded));
+
+    let mut response = pages::error(Failure::Overloaded, host);
+    if head.version < Version::HTTP_2 {
+        headers::set_close(response.headers_mut());
+    }
+    response
 }
 
 /// Serves a request to a site. The futures that few requests need are boxed.

@@ -103,6 +103,10 @@ pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Schem
     let (Some(permit), Ok(address)) = (permit, ip.to_string().try_into()) else {
         return;
     };
+    if !permit.charge(app.and_then(|app| server.table().project_of_app(app))) {
+        return;
+    }
+
     let client = Client {
         server: server.clone(),
         scheme,

@@ -15,6 +15,8 @@ pub(super) enum Failure {
     Connect,
     NoRoute,
     TooManyRequests,
+    /// The site's project has used up its share of the router's connections.
+    Overloaded,
     BadBody,
     SlowBody,
     NoBackend,
@@ -41,6 +43,10 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
         Failure::TooManyRequests => (
             StatusCode::TOO_MANY_REQUESTS,
             "Too many requests are in progress. Please try again later.".to_owned(),
+        ),
+        Failure::Overloaded => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{host} has too many visitors. Please try again later."),
         ),
         Failure::BadBody => (StatusCode::BAD_REQUEST, "The request's body is incomplete.".to_owned()),
         Failure::SlowBody => (StatusCode::REQUEST_TIMEOUT, "The request's body stopped arriving.".to_owned()),

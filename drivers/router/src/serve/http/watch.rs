@@ -2,8 +2,13 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use hyper::{Method, StatusCode, Uri, body::Body, header, http::request::Parts};
-use scp_model::verdict::traffic::{Answer, Request};
+use hyper::{
+    Method, StatusCode, Uri,
+    body::Body,
+    header::{self, HeaderName},
+    http::request::Parts,
+};
+use scp_model::verdict::traffic::{Answer, Purpose, Request};
 use tokio::time::{Instant, sleep};
 
 use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
@@ -11,6 +16,8 @@ use crate::serve::{pool::STICKY_COOKIE_PREFIX, table::Route};
 
 /// When a request without a response is first checked for hanging. The interval then doubles.
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
+const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
 /// A request in progress. If it is dropped, its visitor has given up.
 pub(super) struct Watch {
@@ -19,6 +26,7 @@ pub(super) struct Watch {
     uri: Uri,
     visitor: u32,
     is_anonymous: bool,
+    purpose: Purpose,
     started: Instant,
     /// The wait says nothing about the service, because the visitor is still sending the body.
     pub is_uploading: bool,
@@ -39,6 +47,17 @@ fn is_anonymous(head: &Parts) -> bool {
         && cookies.is_none_or(|line| line.as_bytes().split(|byte| *byte == b';').all(is_routers))
 }
 
+/// Browsers send `Sec-Fetch-Mode` only over HTTPS. Many scripts also set `X-Requested-With`.
+fn purpose_of(head: &Parts) -> Purpose {
+    let header = |name: HeaderName| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    match header(FETCH_MODE) {
+        _ if header(header::ACCEPT).starts_with(b"text/event-stream") => Purpose::Stream,
+        b"navigate" => Purpose::Navigation,
+        b"" if header(REQUESTED_WITH) != b"XMLHttpRequest" => Purpose::Unknown,
+        _ => Purpose::Background,
+    }
+}
+
 impl Watch {
     pub fn new(route: Arc<Route>, visitor: u32, head: &Parts) -> Self {
         Self {
@@ -47,6 +66,7 @@ impl Watch {
             uri: head.uri.clone(),
             visitor,
             is_anonymous: is_anonymous(head),
+            purpose: purpose_of(head),
             started: Instant::now(),
             is_uploading: false,
             is_recorded: false,
@@ -73,6 +93,7 @@ impl Watch {
             Err(Failure::NoBackend | Failure::Unreachable) => Some(Answer::Unreachable),
             Err(Failure::BadResponse) => Some(Answer::Status(StatusCode::BAD_GATEWAY.as_u16())),
             Err(Failure::Timeout) => Some(Answer::Status(StatusCode::GATEWAY_TIMEOUT.as_u16())),
+            Err(Failure::Overloaded) => Some(Answer::Status(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
             Err(_) => None,
         };
         // A late success shows that the page is only slow. A late failure has been counted already.
@@ -95,7 +116,14 @@ impl Watch {
         let is_front_page = self.is_anonymous
             && self.method == Method::GET
             && target.trim_end_matches('/') == self.route.path;
-        let request = Request { method: self.method.as_str(), target, visitor: self.visitor, is_front_page };
+        let request = Request {
+            method: self.method.as_str(),
+            target,
+            visitor: self.visitor,
+            is_front_page,
+            purpose: self.purpose,
+            code: pool.code,
+        };
         self.is_recorded = pool.record(request, answer, self.started);
     }
 }
@@ -104,6 +132,26 @@ impl Drop for Watch {
     fn drop(&mut self) {
         if !self.is_recorded && !self.is_uploading {
             self.record(Answer::Awaited);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_tell_pages_from_scripts_and_streams() {
+        for (name, value, expected) in [
+            ("sec-fetch-mode", "navigate", Purpose::Navigation),
+            ("sec-fetch-mode", "cors", Purpose::Background),
+            ("x-requested-with", "XMLHttpRequest", Purpose::Background),
+            ("x-requested-with", "com.android.browser", Purpose::Unknown),
+            ("accept", "text/event-stream", Purpose::Stream),
+            ("accept", "*/*", Purpose::Unknown),
+        ] {
+            let request = hyper::Request::builder().header(name, value).body(()).expect("a valid header");
+            assert_eq!(purpose_of(&request.into_parts().0), expected, "{name}: {value}");
         }
     }
 }

@@ -20,10 +20,11 @@ declare -A SERVICE_OF=(
     [blank_pages]=recycling
     [denied_pages]=swimming
     [deleted_code]=allotments
+    [missing_pages]=heritage
 )
 # The outages of a wave happen together.
 WAVES=(
-    'used_up_connections expired_certificate stopped_directory failing_pages redirect_to_error hanging_pages full_share locked_table'
+    'used_up_connections expired_certificate stopped_directory failing_pages redirect_to_error hanging_pages full_share locked_table missing_pages'
     'full_database refused_logins read_only_database bad_query redirect_loop maintenance_page denied_pages blank_pages deleted_code'
 )
 
@@ -101,6 +102,10 @@ repair_full_share() { scpctl share resize "$1-files" 256MiB --wait; }
 
 # Two requests in three are for the page with the bad query.
 deploy_bad_query() { push_disposable "$1" && visit "$1" citizens "$1.apps.internal" / /index.php/news /index.php/news; }
+
+# Only a page that has worked can go missing.
+has_had_requests() { [ "$(wc -l <"requests/$1")" -ge "$2" ]; }
+deploy_missing_pages() { deploy "$1" && eventually has_had_requests "$1" 12; }
 
 deploy_stopped_directory() { push_disposable "$1" --staff-group Clerks && visit "$1" clerks "$1.apps.internal"; }
 cause_stopped_directory() { directory stop; }

@@ -18,6 +18,7 @@ function store(string $form): void {
 $page = $_SERVER['PATH_INFO'] ?? '/';
 match (fault()) {
     'failing_pages' => $page == '/' || fail(500, 'Fatal error'),
+    'missing_pages' => $page == '/' || fail(404, 'Not found'),
     'bad_query' => $page != '/news' || fail(500, 'Unknown column'),
     'redirect_to_error' => $page == '/start' ? fail(500, 'The migration has not run') : redirect('/index.php/start'),
     'redirect_loop' => redirect($page == '/' ? '/index.php/start' : '/'),

@@ -1,5 +1,5 @@
 //! The health summary that begins `scpctl status` and `GET /v1/status`: whether the city's services work, what
-//! else is wrong, and which failures the city survives. Pure: facts in, text out.
+//! else is wrong, and which failures the city survives. Pure: facts in, text out. A drained node may be off, which is only a warning.
 //!
 //! ```text
 //! the responding node knows no leader ────────────────────────▶ Unavailable
@@ -65,6 +65,8 @@ pub struct NodeFacts {
     pub down_ms: Option<u64>,
     /// Whether this node responds to the node that serves the request.
     pub answers: bool,
+    /// Whether an administrator has drained the node, so that it may be switched off.
+    pub is_drained: bool,
 }
 
 impl NodeFacts {
@@ -92,7 +94,7 @@ impl Facts {
     }
 
     fn down(&self) -> impl Iterator<Item = &NodeFacts> {
-        self.nodes.iter().filter(|node| !node.is_up())
+        self.nodes.iter().filter(|node| !node.is_up() && !node.is_drained)
     }
 
     fn is_degraded(&self) -> bool {
@@ -120,7 +122,8 @@ impl Facts {
 
 /// Summarises the city's health in one sentence.
 pub fn sentence(facts: &Facts) -> String {
-    let (problems, working) = (services::problems(&facts.services), services::summary(&facts.services));
+    let problems = services::problems(&facts.services);
+    let working = maintenance(facts) + &services::summary(&facts.services);
     // Unless the city is degraded, `problems` lists only services that an older release cannot probe.
     let services =
         if problems.is_empty() { working.clone() } else { format!("{}. {working}", problems.join(", ")) };
@@ -144,6 +147,21 @@ pub fn sentence(facts: &Facts) -> String {
         Health::Degraded => format!("Degraded: {}. {working}{}.", troubles(facts), survival(facts)),
         Health::Unavailable => unavailable(facts, &problems, &working),
     }
+}
+
+/// Names the drained nodes that are off, in a sentence that is followed by a space.
+fn maintenance(facts: &Facts) -> String {
+    let off = facts.nodes.iter().filter(|node| node.is_drained && !node.is_up());
+    let names: Vec<&str> = off.map(|node| node.name.as_str()).collect();
+    let verb = match names.len() {
+        0 => return String::new(),
+        1 => "is",
+        _ => "are",
+    };
+
+    let is_named = facts.names_shown && names.len() <= NAMED_MAX;
+    let nodes = if is_named { names.join(", ") } else { count(names.len(), "node") };
+    format!("{nodes} {verb} off for maintenance. ")
 }
 
 fn members(facts: &Facts) -> String {
@@ -225,13 +243,14 @@ pub fn count(number: usize, noun: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Builds a city from letters: `v` voter, `l` learner, `x` unresponsive voter; upper case: down for 12 s.
+    /// Builds a city from letters: `v` voter, `l` learner, `x` unresponsive voter, `d` drained voter; upper case: down for 12 s.
     fn city(nodes: &str) -> Facts {
         let nodes = nodes.char_indices().map(|(at, kind)| NodeFacts {
             name: format!("n{}", at + 1),
             voter: !kind.eq_ignore_ascii_case(&'l'),
             down_ms: kind.is_ascii_uppercase().then_some(12_000),
             answers: kind != 'x',
+            is_drained: kind.eq_ignore_ascii_case(&'d'),
         });
         Facts { nodes: nodes.collect(), has_leader: true, names_shown: true, ..Facts::default() }
     }
@@ -292,6 +311,24 @@ mod tests {
         for (facts, expected) in table {
             assert_eq!(sentence(&facts), expected, "{facts:?}");
         }
+    }
+
+    #[test]
+    fn a_drained_node_that_is_off_is_no_failure_but_counts_against_the_quorum() {
+        let said = |nodes| sentence(&Facts { warnings: 1, ..city(nodes) });
+        assert_eq!(said("dvv"), "Works, with 1 warning. Survives any 1 node. 3 nodes, 3 voters.");
+        assert_eq!(
+            said("Dvv"),
+            "Works, with 1 warning. n1 is off for maintenance. Losing one more node would lose the quorum. 3 nodes, 3 voters."
+        );
+        assert_eq!(
+            said("DVvvv"),
+            "Degraded: n2 is down (for 12 s). n1 is off for maintenance. Losing one more node would lose the quorum."
+        );
+        assert!(said("DVv").starts_with("Unavailable: 1 of 3 voters up, 2 needed for a quorum. n1 is off"));
+
+        let to_a_tenant = Facts { names_shown: false, ..city("Dvv") };
+        assert_eq!(maintenance(&to_a_tenant), "1 node is off for maintenance. ");
     }
 
     #[test]

@@ -204,7 +204,9 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
         None => image.holders().eq([node]),
     };
     let images = state.compute.images.values().filter(is_alone_here);
-    let images = images.map(|image| format!("image {}", names.of(&image.name, image.id)));
+    // An application's package, its build and its dump are images with one name.
+    let images: BTreeSet<String> =
+        images.map(|image| format!("image {}", names.of(&image.name, image.id))).collect();
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| {
             let current = status.primary.or(status.former).into_iter().chain(status.confirmed());

@@ -208,6 +208,9 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
                 );
                 (message, format!("On {name}: systemctl restart scpd"))
             }
+            None if node.draining => {
+                (scp_model::message::node_off_for_maintenance(name).english(), down_remedy(state, node, seen))
+            }
             None => (format!("node {name} is down"), down_remedy(state, node, seen)),
         };
         let added = out.add("node_down", message, remedy).about(name).since(Some(since));
@@ -221,7 +224,11 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
 /// once it has been down for longer than a reboot takes, together with the data that would be lost.
 fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     let name = &node.profile.name;
-    let check = format!("Check the power and the cables of {name}, and start it; it rejoins automatically.");
+    let check = if node.draining {
+        format!("{}.", scp_model::message::start_drained_node(name).english())
+    } else {
+        format!("Check the power and the cables of {name}, and start it; it rejoins automatically.")
+    };
     let only_here = drain::only_copies(state, node.id, seen.names);
     let is_recent =
         matches!(node.liveness, Liveness::Down { since, .. } if seen.at.since_ms(since) < REBOOTED_WITHIN_MS);

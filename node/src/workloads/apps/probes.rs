@@ -111,10 +111,16 @@ impl Applications {
         logins.check_directory(name).await.map_or_else(Outcome::Failed, |()| Outcome::Passed)
     }
 
-    /// The router's records of visitors' requests. If they do not fit a reply, those with the most failures are sent.
+    /// The router's records of visitors' requests. If they do not fit a reply, the longest are shortened, so that
+    /// some services' failures hide no other's. If that is not enough, those with the most failures are sent.
     pub(crate) async fn visitors(&self) -> BTreeMap<String, Traffic> {
-        let mut records = 0;
         let mut pools = Vec::from_iter(self.router.traffic().await.unwrap_or_default());
+        if pools.iter().map(|(_, traffic)| traffic.records()).sum::<usize>() > TRAFFIC_RECORDS_MAX {
+            let share = TRAFFIC_RECORDS_MAX / pools.len();
+            pools.iter_mut().for_each(|(_, traffic)| traffic.shorten(share));
+        }
+
+        let mut records = 0;
         pools.sort_by_key(|(_, traffic)| Reverse(traffic.records()));
         pools.retain(|(_, traffic)| {
             records += traffic.records();

@@ -1,6 +1,6 @@
 //! Finds pages that still answer, but not as they did: they are missing, empty or slow.
 //!
-//! Status 403, 404 and 410 and an empty page are ordinary answers, so they count only where an inner page has had content.
+//! A 4xx status and an empty page are ordinary answers, so they count only where an inner page has had content.
 //! Editors delete pages and old links stay in use, so it takes several addresses, several visitors and most of the requests
 //! for inner pages. Images, styles and scripts' requests are left out: they survive the loss of a rewrite rule, and come and
 //! go with caches and sessions.

@@ -37,6 +37,8 @@ pub use self::{
 /// The periods in which requests are judged. The shortest one with enough requests decides.
 const WINDOWS_MS: [u64; 3] = [30_000, 60_000, MEMORY_MS];
 const MEMORY_MS: u64 = 180_000;
+/// Number of slots that cover the shortest period, and show that a fault lasts.
+const SLOTS_NEEDED: usize = 4;
 /// Number of served requests that make a period's share meaningful, and the number if none has failed.
 const SERVED_ENOUGH: u64 = 50;
 const FLAWLESS_ENOUGH: u64 = 15;
@@ -129,6 +131,13 @@ impl Traffic {
     /// The size of the report, in records of about a hundred bytes.
     pub fn records(&self) -> usize {
         self.slots.iter().map(|slot| 1 + slot.failures.len() + slot.views.misses.len()).sum()
+    }
+
+    /// Drops the oldest slots of a report that has more records, but none that a verdict needs.
+    pub fn shorten(&mut self, records_max: usize) {
+        while self.slots.len() > SLOTS_NEEDED && self.records() > records_max {
+            self.slots.remove(0);
+        }
     }
 
     fn age_ms(&self, at_ms: u64) -> u64 {

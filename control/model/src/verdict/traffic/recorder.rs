@@ -143,9 +143,7 @@ impl Recorder {
 
         let key = request.page();
         match answer {
-            Answer::Status(status @ (403 | 404 | 410)) => {
-                self.miss(key, request, Fault::Status(status), now_ms)
-            }
+            Answer::Status(status @ 400..500) => self.miss(key, request, Fault::Status(status), now_ms),
             Answer::Blank => self.miss(key, request, Fault::Blank, now_ms),
             Answer::Status(_) | Answer::Awaited | Answer::Unreachable => {}
         }
@@ -298,8 +296,9 @@ impl Recorder {
     fn miss(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
         let Some(page) = self.pages.get_mut(&key) else { return };
         // Strangers guess ids, and a site may refuse them on purpose.
-        let is_expected = self.admitted.contains(&request.visitor)
-            || (fault != Fault::Status(403) && page.content.was_at(request.url()));
+        let is_gone = matches!(fault, Fault::Status(404 | 410) | Fault::Blank);
+        let is_expected =
+            self.admitted.contains(&request.visitor) || (is_gone && page.content.was_at(request.url()));
         if !(is_expected && page.content.exists() && request.is_inner_page()) {
             return;
         }

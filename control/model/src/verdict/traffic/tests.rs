@@ -307,7 +307,7 @@ fn well_read(routers: usize, pages: u64) -> Site {
 
 #[test]
 fn inner_pages_that_vanish_are_reported_until_they_return() {
-    for answer in [MISSING, Answer::Status(403), Answer::Status(410), Answer::Blank] {
+    for answer in [MISSING, Answer::Status(400), Answer::Status(403), Answer::Status(410), Answer::Blank] {
         for (routers, pages) in [(1, 2), (3, 10)] {
             let mut site = well_read(routers, pages);
             assert!(site.fails(4, reading(pages, pages, answer)), "{answer:?}, {pages} pages");
@@ -403,4 +403,16 @@ fn pages_are_slow_if_they_take_far_longer_than_usual_for_more_than_a_moment() {
     assert_eq!(after(&[(100, 60), (3_000, 60), (100, 30)]), None);
     assert_eq!(after(&[(10, 60), (900, 60)]), None);
     assert_eq!(after(&[(3_000, 120)]), None);
+}
+
+#[test]
+fn a_shortened_report_still_shows_the_outage() {
+    let mut site = Site::new(1, 11);
+    assert!(site.fails(30, shopping(50, [ERROR; 3])));
+    let mut reports = site.reports();
+    assert!(reports[0].records() > 200);
+
+    reports[0].shorten(0);
+    assert!(reports[0].records() <= 100);
+    assert!(failing(&reports, u64::MAX).is_some());
 }

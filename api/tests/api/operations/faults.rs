@@ -8,7 +8,7 @@ use futures::FutureExt;
 use scp_cluster::ClusterError;
 use scp_model::{
     Command, Rejection,
-    operation::{Operation, OperationChange, OperationPhase, OperationUpdate},
+    operation::{Operation, OperationChange, OperationKind, OperationPhase, OperationUpdate},
 };
 use tokio::{
     sync::mpsc,
@@ -21,7 +21,7 @@ use super::{
     footprint::{Changes, UNFINISHED, added, changes, footprint},
     jobs::FakeJobs,
     kinds::{
-        COPIES, DATABASE_PASSWORD, IN_REPLICAS, Kind, Request, WORKFLOWS, add_revertible_app, add_services,
+        COPIES, DATABASE_PASSWORD, IN_REPLICAS, Kind, Request, add_revertible_app, add_services, case_of,
         city, with_working_services,
     },
 };
@@ -249,7 +249,9 @@ async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_s
     // Dropping this future stops the API's runners for good.
     assert!(city.api.run_operations(Default::default()).now_or_never().is_none());
     let (furnished, mut failures) = (city.cluster.snapshot(), Vec::new());
-    for kind in COPIES.into_iter().chain(IN_REPLICAS).chain(WORKFLOWS) {
+    let copies = COPIES.into_iter().chain(IN_REPLICAS).map(|case| (case, None));
+    let workflows = OperationKind::ALL.iter().map(|&kind| (case_of(kind), Some(kind)));
+    for (kind, workflow) in copies.chain(workflows) {
         city.cluster.reset(furnished.clone());
         if kind.0 == "app_rollback" {
             caught(&mut failures, kind.0, add_revertible_app(&city)).await;
@@ -257,6 +259,9 @@ async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_s
         let Some(baseline) = caught(&mut failures, kind.0, Baseline::new(&city, kind)).await else {
             continue;
         };
+        let started = baseline.started.snapshot().operations.all().next().map(|record| record.work.kind());
+        assert_eq!(started, Some(workflow), "the case {} starts another kind", kind.0);
+
         for trouble in [Repeat, Fail, Cancel, KillBefore, KillAfter, Wake] {
             for step in 0..baseline.steps {
                 let case = format!("{}, {trouble:?} at step {step} of 0..{}", kind.0, baseline.steps);

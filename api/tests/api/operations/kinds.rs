@@ -9,6 +9,7 @@ use scp_model::{
     app::{Runtime, settings::AppSupport, status::ReleasePhase},
     command::AssignMember,
     database::{Engine, MemberPhase, upgrade::UpgradePhase},
+    operation::OperationKind,
     sandbox::Placement,
     vm_snapshot::SnapshotConsistency,
     volume::{Contents, Replica},
@@ -45,32 +46,36 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
-pub const IN_REPLICAS: [Kind; 4] = [
-    ("instant export_download", "export snapshot", 0),
+pub const IN_REPLICAS: [Kind; 3] = [
     ("encrypted volume_restore", "volume snapshot result with UEFI", 1),
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 18] = [
-    ("push", "release", 1),
-    ("app_rollback", "release 2", 1),
-    ("dump_import", "data in ledger", 1),
-    ("dump_export", "archive", 1),
-    ("vm_import", "VM result", 1),
-    ("node_restart", "reboot", 1),
-    ("city_upgrade", "new packages", 1),
-    ("db_restore", "user result of result", 1),
-    ("db_upgrade", "upgrade to 11.8", 1),
-    ("project_import", "data in result", 2),
-    ("project_export", "archive", 1),
-    ("backup_restore", "VM result", 1),
-    ("backup_proof", "volume", 0),
-    ("direct volume_restore", "filled volume", 1),
-    ("city_recovery", "filled volume", 1),
-    ("vault_restore", "filled volume", 1),
-    ("openstack_servers", "VM result", 2),
-    ("openstack_copy", "volume snapshot result", 1),
-];
+
+/// The case that takes a kind of workflow through the faults.
+pub fn case_of(kind: OperationKind) -> Kind {
+    match kind {
+        OperationKind::Push => ("push", "release", 1),
+        OperationKind::AppRollback => ("app_rollback", "release 2", 1),
+        OperationKind::BackupRestore => ("backup_restore", "VM result", 1),
+        OperationKind::BackupProof => ("backup_proof", "volume", 0),
+        OperationKind::CityRecovery => ("city_recovery", "filled volume", 1),
+        OperationKind::CityUpgrade => ("city_upgrade", "new packages", 1),
+        OperationKind::NodeRestart => ("node_restart", "reboot", 1),
+        OperationKind::DatabaseRestore => ("db_restore", "user result of result", 1),
+        OperationKind::DatabaseUpgrade => ("db_upgrade", "upgrade to 11.8", 1),
+        OperationKind::DumpImport => ("dump_import", "data in ledger", 1),
+        OperationKind::DumpExport => ("dump_export", "archive", 1),
+        OperationKind::ProjectImport => ("project_import", "data in result", 2),
+        OperationKind::ProjectExport => ("project_export", "archive", 1),
+        OperationKind::ExportDownload => ("instant export_download", "export snapshot", 0),
+        OperationKind::VmImport => ("vm_import", "VM result", 1),
+        OperationKind::VolumeRestore => ("direct volume_restore", "filled volume", 1),
+        OperationKind::VaultRestore => ("vault_restore", "filled volume", 1),
+        OperationKind::OpenStackServers => ("openstack_servers", "VM result", 2),
+        OperationKind::OpenStackCopy => ("openstack_copy", "volume snapshot result", 1),
+    }
+}
 
 /// A city with a partner, a VM with two disks, and backups of them.
 pub async fn city() -> FakeCity {

@@ -160,22 +160,46 @@ fn looked(access: &RecordAccess, on: &str) -> String {
 }
 
 /// The verb that precedes the command's object.
-#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn verb(command: &Command) -> &'static str {
     match command {
         Command::InitCity(_) => "found",
         Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
-        Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
-        | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_) | Command::CreateImage(_) | Command::CreateVm(_)
-        | Command::CreateResource(_) | Command::CreateApiToken(_) | Command::RegisterImage(_) => "create",
-        Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
-        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_) | Command::RetireImage(_)
-        | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
-        Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_) | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
+        Command::CreateJoinToken(_)
+        | Command::CreateDepartment(_)
+        | Command::CreateProject(_)
+        | Command::CreateUser(_)
+        | Command::CreateKeypair(_)
+        | Command::CreateFlavor(_)
+        | Command::CreateImage(_)
+        | Command::CreateVm(_)
+        | Command::CreateResource(_)
+        | Command::CreateApiToken(_)
+        | Command::RegisterImage(_) => "create",
+        Command::DeleteDepartment(_)
+        | Command::DeleteProject(_)
+        | Command::DeleteUser(_)
+        | Command::DeleteKeypair(_)
+        | Command::DeleteFlavor(_)
+        | Command::DeleteImage(_)
+        | Command::RetireImage(_)
+        | Command::DeleteVm(_)
+        | Command::MoveToTrash(_)
+        | Command::DeleteResource(_) => "delete",
+        Command::UpdateNode(_)
+        | Command::UpdateUser(_)
+        | Command::ChangeResource(_)
+        | Command::ChangeVm(_)
+        | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
-        Command::SetTotp(it) => if it.secret.is_some() { "enable TOTP of" } else { "disable TOTP of" },
+        Command::SetTotp(it) => {
+            if it.secret.is_some() {
+                "enable TOTP of"
+            } else {
+                "disable TOTP of"
+            }
+        }
         Command::AdmitNode(_) => "admit",
         Command::RequestJoin(_) => "request admission of",
         Command::ApproveJoin(_) => "approve",
@@ -186,57 +210,17 @@ fn verb(command: &Command) -> &'static str {
         Command::RevertVm(_) => "revert",
         Command::MigrateVm(it) => super::vm_control::migration_verb(&it.step),
         Command::AcceptReplica(_) => "accept damaged replica of",
-        Command::SetNodeSchedulable(it) => if it.schedulable { "uncordon" } else { "cordon" },
+        Command::SetNodeSchedulable(it) => {
+            if it.schedulable {
+                "uncordon"
+            } else {
+                "cordon"
+            }
+        }
         Command::DrainNode(_) => "drain",
         Command::MarkNodeDown(_) => "declare dead",
         Command::MarkNodeUp(_) => "declare alive",
         Command::RemoveNode(_) => "remove",
-        Command::ChangeVault(_) | Command::ReportVault(_) | Command::SetLegalBasis(_) | Command::ConfirmErasure(_)
-        | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
-        | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
-        | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
-        | Command::ChangeLogins(_) | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
-        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_) | Command::AddProjectKey(_) | Command::ResumeApiToken(_) => protection_verb(command),
-        Command::ChangeSettings(_) => "change settings of",
-        Command::HoldEvacuation(_) => "hold evacuation of",
-        Command::SetOvercommit(_) => "set overcommit of",
-        Command::CorrectTime(_) => "correct time of",
-        Command::SetQuota(_) | Command::SetResourceQuota(_) => "set quota of",
-        Command::AssignImage(_) | Command::AssignReplica(_) => "place copy of",
-        Command::AssignMember(_) => "place member of",
-        Command::ReplacePrimary(_) => "replace primary of",
-        Command::BindVm(_) => "place",
-        Command::EvacuateVm(_) => "evacuate",
-        Command::SetVmPower(it) => if it.power == Power::Running { "start" } else { "stop" },
-        Command::RestoreFromTrash(_) => "restore",
-        Command::PurgeFromTrash(_) => "purge",
-        Command::SetTrashRetention(_) => "set trash retention of",
-        Command::SetProtection(it) => if it.is_protected { "protect" } else { "unprotect" },
-        Command::StepDatabase(it) => super::databases::step_verb(&it.step),
-        Command::ChangeOperation(it) => super::operation::verb(&it.change),
-        Command::SetDormant(it) => if it.is_dormant { "stop engines of" } else { "start engines of" },
-        Command::CreateArchive(_) => "upload package as",
-        Command::DeleteArchive(_) => "delete unused package",
-        Command::StepApp(_) => "roll out",
-        Command::RunTask(_) => "run task of",
-        Command::CancelTask(_) => "cancel task of",
-        Command::NoteLogins(_) => "record database logins of",
-        Command::ServeShare(_) => "place server of",
-        Command::MoveRouterAddress(_) => "move router address of",
-        Command::ChangeDirectory(it) => if it.entry.is_none() { "delete" } else { it.version.map_or("create", |_| "change") },
-        Command::RebootVm(_) => "reboot",
-        Command::FillImage(_) => "upload",
-        Command::ControlVm(it) => super::vm_control::verb(&it.action),
-        Command::Report(_) => "report from",
-        Command::AddDisk(_) => "add disk to",
-        Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
-    }
-}
-
-/// The verbs of the data protection commands.
-fn protection_verb(command: &Command) -> &'static str {
-    match command {
         Command::ChangeVault(it) => match it.change {
             VaultChange::Set(_) => "set up partner backups of",
             VaultChange::Remove => "stop partner backups of",
@@ -292,7 +276,67 @@ fn protection_verb(command: &Command) -> &'static str {
         Command::ConfirmFolderErasure(_) => "confirm erasure of the backups of",
         Command::SetDataRules(_) => "set data rules of",
         Command::SetDataClass(_) => "set data class of",
-        _ => "countersign under",
+        Command::CountersignAudit(_) => "countersign under",
+        Command::ChangeSettings(_) => "change settings of",
+        Command::HoldEvacuation(_) => "hold evacuation of",
+        Command::SetOvercommit(_) => "set overcommit of",
+        Command::CorrectTime(_) => "correct time of",
+        Command::SetQuota(_) | Command::SetResourceQuota(_) => "set quota of",
+        Command::AssignImage(_) | Command::AssignReplica(_) => "place copy of",
+        Command::AssignMember(_) => "place member of",
+        Command::ReplacePrimary(_) => "replace primary of",
+        Command::BindVm(_) => "place",
+        Command::EvacuateVm(_) => "evacuate",
+        Command::SetVmPower(it) => {
+            if it.power == Power::Running {
+                "start"
+            } else {
+                "stop"
+            }
+        }
+        Command::RestoreFromTrash(_) => "restore",
+        Command::PurgeFromTrash(_) => "purge",
+        Command::SetTrashRetention(_) => "set trash retention of",
+        Command::SetProtection(it) => {
+            if it.is_protected {
+                "protect"
+            } else {
+                "unprotect"
+            }
+        }
+        Command::StepDatabase(it) => super::databases::step_verb(&it.step),
+        Command::ChangeOperation(it) => super::operation::verb(&it.change),
+        Command::SetDormant(it) => {
+            if it.is_dormant {
+                "stop engines of"
+            } else {
+                "start engines of"
+            }
+        }
+        Command::CreateArchive(_) => "upload package as",
+        Command::DeleteArchive(_) => "delete unused package",
+        Command::StepApp(_) => "roll out",
+        Command::RunTask(_) => "run task of",
+        Command::CancelTask(_) => "cancel task of",
+        Command::NoteLogins(_) => "record database logins of",
+        Command::ServeShare(_) => "place server of",
+        Command::MoveRouterAddress(_) => "move router address of",
+        Command::ChangeDirectory(it) => {
+            if it.entry.is_none() {
+                "delete"
+            } else {
+                it.version.map_or("create", |_| "change")
+            }
+        }
+        Command::RebootVm(_) => "reboot",
+        Command::FillImage(_) => "upload",
+        Command::ControlVm(it) => super::vm_control::verb(&it.action),
+        Command::Report(_) => "report from",
+        Command::AddDisk(_) => "add disk to",
+        Command::RemoveDisk(_) => "remove disk of",
+        Command::Amend(it) => {
+            it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb)
+        }
     }
 }
 

@@ -65,35 +65,35 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::NodeDown { .. } => "node_down",
         EventKind::NodeUp => "node_up",
         EventKind::NodeRemoved { .. } => "node_removed",
-        EventKind::JoinTokenCreated
-        | EventKind::JoinTokenUsed { .. }
-        | EventKind::JoinTokenRevoked
-        | EventKind::JoinRequested { .. }
-        | EventKind::JoinApproved { .. } => join_word(kind),
+        EventKind::JoinTokenCreated => "join_token_created",
+        EventKind::JoinTokenUsed { .. } => "join_token_used",
+        EventKind::JoinRequested { .. } => "join_requested",
+        EventKind::JoinApproved { .. } => "join_approved",
+        EventKind::JoinTokenRevoked => "join_token_revoked",
         EventKind::ApiTokenCreated { .. } => "api_token_created",
         EventKind::ApiTokenRevoked => "api_token_revoked",
         EventKind::DepartmentCreated { .. } => "department_created",
         EventKind::DepartmentDeleted => "department_deleted",
-        EventKind::ProjectCreated { .. }
-        | EventKind::ProjectQuotaSet
-        | EventKind::ProjectErasureStarted
-        | EventKind::ProjectDeleted => project_word(kind),
+        EventKind::ProjectCreated { .. } => "project_created",
+        EventKind::ProjectQuotaSet => "project_quota_set",
+        EventKind::ProjectErasureStarted => "project_erasure_started",
+        EventKind::ProjectDeleted => "project_deleted",
         EventKind::UserCreated { .. } => "user_created",
         EventKind::UserChanged => "user_changed",
-        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => {
-            security_word(kind)
-        }
+        EventKind::Rerouted { .. } => "app_sources_changed",
+        EventKind::AuthorityReplaced => "authority_replaced",
+        EventKind::RecoveryCodeUsed => "recovery_code_used",
         EventKind::UserDeleted => "user_deleted",
         EventKind::KeypairCreated { .. } => "keypair_created",
         EventKind::KeypairDeleted => "keypair_deleted",
         EventKind::FlavorCreated { .. } => "flavor_created",
         EventKind::FlavorDeleted => "flavor_deleted",
         EventKind::ImageCreated { .. } => "image_created",
-        EventKind::ImageAssigned { .. }
-        | EventKind::ImageReplicated { .. }
-        | EventKind::ImageReplicaFailed { .. }
-        | EventKind::ImageUnassigned { .. }
-        | EventKind::ImageReplicaGone { .. } => image_copy_word(kind),
+        EventKind::ImageAssigned { .. } => "image_assigned",
+        EventKind::ImageReplicated { .. } => "image_replicated",
+        EventKind::ImageReplicaFailed { .. } => "image_replica_failed",
+        EventKind::ImageUnassigned { .. } => "image_unassigned",
+        EventKind::ImageReplicaGone { .. } => "image_replica_gone",
         EventKind::ImageChanged => "image_changed",
         EventKind::ImageDeleted => "image_deleted",
         EventKind::VmCreated { .. } => "vm_created",
@@ -125,89 +125,21 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ResourceDeleted { .. } => "deleted",
         EventKind::NetworkRepaired { .. } => "network_repaired",
         EventKind::VolumeOpened { .. } => "volume_opened",
-        EventKind::ReplicaAssigned { .. }
-        | EventKind::ReplicaInSync { .. }
-        | EventKind::ReplicaStale { .. }
-        | EventKind::ReplicaUnassigned { .. }
-        | EventKind::ReplicaAccepted { .. } => replica_word(kind),
-        EventKind::MemberAssigned { .. }
-        | EventKind::MemberConfirmed { .. }
-        | EventKind::MemberUnconfirmed { .. }
-        | EventKind::MemberUnassigned { .. }
-        | EventKind::PrimaryHalted { .. }
-        | EventKind::PrimaryChosen { .. } => member_word(kind),
-        EventKind::DataRulesSet { .. } => "data_rules_set",
-        EventKind::DataClassSet { .. } => "data_class_set",
-        EventKind::LegalBasisSet { .. } => "legal_basis_set",
-        EventKind::DiskChanged { to, .. } => disk_word(to),
-    }
-}
-
-fn security_word(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::Rerouted { .. } => "app_sources_changed",
-        EventKind::AuthorityReplaced => "authority_replaced",
-        _ => "recovery_code_used",
-    }
-}
-
-fn security_clause(kind: &EventKind) -> String {
-    match kind {
-        EventKind::Rerouted { changes } => {
-            format!("is affected by a new setting of the city: {}", english_or(changes, ""))
-        }
-        EventKind::AuthorityReplaced => "has a new CA".into(),
-        _ => "logged in with a recovery code".into(),
-    }
-}
-
-fn project_word(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::ProjectCreated { .. } => "project_created",
-        EventKind::ProjectQuotaSet => "project_quota_set",
-        EventKind::ProjectErasureStarted => "project_erasure_started",
-        _ => "project_deleted",
-    }
-}
-
-fn member_word(kind: &EventKind) -> &'static str {
-    match kind {
+        EventKind::ReplicaAssigned { .. } => "replica_assigned",
+        EventKind::ReplicaInSync { .. } => "replica_in_sync",
+        EventKind::ReplicaStale { .. } => "replica_stale",
+        EventKind::ReplicaAccepted { .. } => "replica_accepted",
+        EventKind::ReplicaUnassigned { .. } => "replica_unassigned",
         EventKind::PrimaryHalted { .. } => "primary_halted",
         EventKind::PrimaryChosen { .. } => "primary_chosen",
         EventKind::MemberAssigned { .. } => "member_assigned",
         EventKind::MemberConfirmed { .. } => "member_confirmed",
         EventKind::MemberUnconfirmed { .. } => "member_unconfirmed",
-        _ => "member_unassigned",
-    }
-}
-
-fn image_copy_word(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::ImageAssigned { .. } => "image_assigned",
-        EventKind::ImageReplicated { .. } => "image_replicated",
-        EventKind::ImageReplicaFailed { .. } => "image_replica_failed",
-        EventKind::ImageUnassigned { .. } => "image_unassigned",
-        _ => "image_replica_gone",
-    }
-}
-
-fn replica_word(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::ReplicaAssigned { .. } => "replica_assigned",
-        EventKind::ReplicaInSync { .. } => "replica_in_sync",
-        EventKind::ReplicaStale { .. } => "replica_stale",
-        EventKind::ReplicaAccepted { .. } => "replica_accepted",
-        _ => "replica_unassigned",
-    }
-}
-
-fn join_word(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::JoinTokenCreated => "join_token_created",
-        EventKind::JoinTokenUsed { .. } => "join_token_used",
-        EventKind::JoinRequested { .. } => "join_requested",
-        EventKind::JoinApproved { .. } => "join_approved",
-        _ => "join_token_revoked",
+        EventKind::MemberUnassigned { .. } => "member_unassigned",
+        EventKind::DataRulesSet { .. } => "data_rules_set",
+        EventKind::DataClassSet { .. } => "data_class_set",
+        EventKind::LegalBasisSet { .. } => "legal_basis_set",
+        EventKind::DiskChanged { to, .. } => disk_word(to),
     }
 }
 
@@ -258,16 +190,20 @@ fn clause(state: &State, kind: &EventKind) -> String {
         | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
-        EventKind::ImageAssigned { node: id }
-        | EventKind::ImageReplicated { node: id }
-        | EventKind::ImageReplicaFailed { node: id, .. }
-        | EventKind::ImageUnassigned { node: id }
-        | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
+        EventKind::ImageAssigned { node: id } => format!("is being copied to node {}", node(id)),
+        EventKind::ImageReplicated { node: id } => format!("was replicated to node {}", node(id)),
+        EventKind::ImageReplicaFailed { node: id, message } => {
+            format!("could not be copied to node {}: {message}", node(id))
+        }
+        EventKind::ImageUnassigned { node: id } => format!("is being removed from node {}", node(id)),
+        EventKind::ImageReplicaGone { node: id } => format!("was removed from node {}", node(id)),
         EventKind::VmBound { node: id, .. } => format!("was placed on node {}", node(id)),
         EventKind::VmEvacuated { node: id, .. } => format!("was evacuated from node {}", node(id)),
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
         EventKind::VmRebootAsked => "is to be rebooted".into(),
-        EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
+        EventKind::VmRenamed { name } => format!("was renamed to {name}"),
+        EventKind::VmResized { flavor } => format!("was resized to {flavor}, effective at its next start"),
+        EventKind::Labelled => "has new labels".into(),
         EventKind::Annotated => "has new annotations".into(),
         EventKind::VmSnapshotTaken { name } => format!("has the new snapshot {name}"),
         EventKind::VmReverted { name } => format!("was reverted to snapshot {name}"),
@@ -277,9 +213,11 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::Trash(event) => trash::clause(event),
         EventKind::Approval(event) => super::access::approval_clause(event),
         EventKind::ProjectErasureStarted => "is being erased".into(),
-        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => {
-            security_clause(kind)
+        EventKind::Rerouted { changes } => {
+            format!("is affected by a new setting of the city: {}", english_or(changes, ""))
         }
+        EventKind::AuthorityReplaced => "has a new CA".into(),
+        EventKind::RecoveryCodeUsed => "logged in with a recovery code".into(),
         EventKind::Vm(event) => super::vm_control::event_clause(event),
         EventKind::App(event) => app_notices::clause(state, event),
         EventKind::RouterAddressMoved { node } => {
@@ -294,60 +232,20 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::ReplicaInSync { node: id } => format!("has an in-sync replica on node {}", node(id)),
         EventKind::ReplicaStale { node: id } => format!("has a stale replica on node {}", node(id)),
         EventKind::ReplicaUnassigned { node: id } => format!("no longer has a replica on node {}", node(id)),
-        EventKind::MemberAssigned { node: id }
-        | EventKind::MemberConfirmed { node: id }
-        | EventKind::MemberUnconfirmed { node: id }
-        | EventKind::MemberUnassigned { node: id }
-        | EventKind::PrimaryHalted { node: id, .. }
-        | EventKind::PrimaryChosen { node: id } => member_clause(kind, &node(id)),
-        EventKind::DiskChanged { disk, to } => disk_clause(disk, to),
-        EventKind::DataRulesSet { .. }
-        | EventKind::DataClassSet { .. }
-        | EventKind::LegalBasisSet { .. }
-        | EventKind::LevelRaised { .. }
-        | EventKind::TimeCorrected { .. }
-        | EventKind::CityBegunAgain { .. } => city_clause(kind),
-    }
-}
-
-fn image_copy_clause(kind: &EventKind, node: &str) -> String {
-    match kind {
-        EventKind::ImageAssigned { .. } => format!("is being copied to node {node}"),
-        EventKind::ImageReplicated { .. } => format!("was replicated to node {node}"),
-        EventKind::ImageReplicaFailed { message, .. } => {
-            format!("could not be copied to node {node}: {message}")
+        EventKind::MemberAssigned { node: id } => format!("was assigned a member on node {}", node(id)),
+        EventKind::MemberConfirmed { node: id } => format!("has an in-sync replica on node {}", node(id)),
+        EventKind::MemberUnconfirmed { node: id } => {
+            format!("has a stale replica on node {}, and commits do not wait for it", node(id))
         }
-        EventKind::ImageUnassigned { .. } => format!("is being removed from node {node}"),
-        _ => format!("was removed from node {node}"),
-    }
-}
-
-fn cordon_clause(schedulable: bool) -> &'static str {
-    if schedulable { "takes new VMs" } else { "is cordoned: it takes no new VMs" }
-}
-
-fn disk_clause(disk: &str, to: &DiskChange) -> String {
-    match to {
-        DiskChange::Added => format!("added disk {disk} for volumes"),
-        DiskChange::Leaving => format!("is draining disk {disk}"),
-        DiskChange::Removed => format!("no longer uses disk {disk}"),
-        DiskChange::Failed { why } => format!("cannot use disk {disk}: {why}"),
-        DiskChange::Back => format!("can use disk {disk} again"),
-    }
-}
-
-/// Describes a change to an object that continues to exist.
-fn changed(kind: &EventKind) -> String {
-    match kind {
-        EventKind::VmRenamed { name } => format!("was renamed to {name}"),
-        EventKind::VmResized { flavor } => format!("was resized to {flavor}, effective at its next start"),
-        _ => "has new labels".into(),
-    }
-}
-
-/// Describes an event about the entire city, or about its data rules.
-fn city_clause(kind: &EventKind) -> String {
-    match kind {
+        EventKind::MemberUnassigned { node: id } => format!("no longer has a member on node {}", node(id)),
+        EventKind::PrimaryHalted { node: id, is_planned: true } => {
+            format!("started a switchover from its primary on node {}", node(id))
+        }
+        EventKind::PrimaryHalted { node: id, is_planned: false } => {
+            format!("lost its primary on node {}: failover started", node(id))
+        }
+        EventKind::PrimaryChosen { node: id } => format!("has its primary on node {}", node(id)),
+        EventKind::DiskChanged { disk, to } => disk_clause(disk, to),
         EventKind::LevelRaised { level } => format!("is at {level}: all servers are upgraded"),
         EventKind::TimeCorrected { .. } => {
             "had its time set back, which was ahead of its servers' clocks".into()
@@ -364,26 +262,20 @@ fn city_clause(kind: &EventKind) -> String {
         EventKind::CityBegunAgain { backup_of } => {
             format!("was restored from a backup of {}", v1::Time::from(*backup_of))
         }
-        _ => String::new(),
     }
 }
 
-/// Describes an event that concerns a member of a database.
-fn member_clause(kind: &EventKind, node: &str) -> String {
-    match kind {
-        EventKind::MemberAssigned { .. } => format!("was assigned a member on node {node}"),
-        EventKind::MemberConfirmed { .. } => format!("has an in-sync replica on node {node}"),
-        EventKind::MemberUnconfirmed { .. } => {
-            format!("has a stale replica on node {node}, and commits do not wait for it")
-        }
-        EventKind::MemberUnassigned { .. } => format!("no longer has a member on node {node}"),
-        EventKind::PrimaryHalted { is_planned: true, .. } => {
-            format!("started a switchover from its primary on node {node}")
-        }
-        EventKind::PrimaryHalted { .. } => {
-            format!("lost its primary on node {node}: failover started")
-        }
-        _ => format!("has its primary on node {node}"),
+fn cordon_clause(schedulable: bool) -> &'static str {
+    if schedulable { "takes new VMs" } else { "is cordoned: it takes no new VMs" }
+}
+
+fn disk_clause(disk: &str, to: &DiskChange) -> String {
+    match to {
+        DiskChange::Added => format!("added disk {disk} for volumes"),
+        DiskChange::Leaving => format!("is draining disk {disk}"),
+        DiskChange::Removed => format!("no longer uses disk {disk}"),
+        DiskChange::Failed { why } => format!("cannot use disk {disk}: {why}"),
+        DiskChange::Back => format!("can use disk {disk} again"),
     }
 }
 
@@ -418,19 +310,6 @@ fn down_details(evidence: &Evidence) -> Value {
     let observers: Vec<Value> =
         observers.map(|(id, silence)| json!({ "node": id.to_string(), "silence_ms": silence })).collect();
     json!({ "leader_silence_ms": evidence.leader_silence_ms, "observers": observers })
-}
-
-/// Details of a failure or forced stop on a node.
-fn trouble(state: &State, kind: &EventKind) -> Value {
-    match kind {
-        EventKind::ImageReplicaFailed { node, message } => {
-            json!({ "node": node_reference(state, *node), "message": message })
-        }
-        EventKind::PrimaryHalted { node, is_planned } => {
-            json!({ "node": node_reference(state, *node), "planned": is_planned })
-        }
-        _ => Value::Null,
-    }
 }
 
 fn phase_details(from: VmPhase, to: VmPhase, message: Option<&str>) -> Value {
@@ -485,7 +364,12 @@ fn details(state: &State, kind: &EventKind) -> Value {
         EventKind::VmBound { node: id, epoch }
         | EventKind::VmEvacuated { node: id, epoch }
         | EventKind::VolumeOpened { node: id, epoch } => grant_details(state, *id, *epoch),
-        EventKind::ImageReplicaFailed { .. } | EventKind::PrimaryHalted { .. } => trouble(state, kind),
+        EventKind::ImageReplicaFailed { node, message } => {
+            json!({ "node": node_reference(state, *node), "message": message })
+        }
+        EventKind::PrimaryHalted { node, is_planned } => {
+            json!({ "node": node_reference(state, *node), "planned": is_planned })
+        }
         EventKind::VmPowerSet { power } => json!({ "power": power_word(*power) }),
         EventKind::VmResized { flavor } => json!({ "flavor": flavor }),
         EventKind::NetworkRepaired { what } => json!({ "what": what }),

@@ -4,7 +4,8 @@
 //! failover, a rollback, a revert, a backup and the restore of an application's package work at any usage.
 
 use scp_model::{
-    ImageId, Level, NodeId, ProjectId, Rejection, ResourceId, Resources, image::Image, tenancy::Quota,
+    DiskId, ImageId, Level, NodeId, ProjectId, Rejection, ResourceId, Resources, Unit, fair, image::Image,
+    message, tenancy::Quota, volume::Volume,
 };
 
 use crate::{State, resources::quota_suffices};
@@ -45,6 +46,47 @@ impl State {
         }
         let disk_mib = size_bytes.div_ceil(1 << 20);
         quota_suffices(self, Some(project), Resources { disk_mib, ..Resources::default() })
+    }
+
+    /// Checks that a further snapshot of a volume cannot take the space of other projects. Each snapshot can grow by its volume's
+    /// size, and nothing reserves that. Where the project's snapshots are much already, it must fit into the unallocated space.
+    pub(crate) fn may_add_snapshot(&self, project: ProjectId, volume: ResourceId) -> Result<(), Rejection> {
+        if self.level < Level::FIFTH {
+            return Ok(());
+        }
+        let size_mib = self.spec_of::<Volume>(volume).map_or(0, |spec| spec.size_mib);
+
+        for (id, disk) in self.disks_of(Unit::Replica(volume)) {
+            let Some(node) = self.nodes.get(&id) else { continue };
+            let added = disk.and_then(|disk| self.storage.disks.get(&(id, disk)));
+            let disk_mib = added.map_or(node.profile.capacity.disk_mib, |added| added.seen.size_mib);
+
+            let saved = self.snapshots_on(id, disk);
+            let all_mib = saved.iter().map(|(_, mib)| *mib).fold(size_mib, u64::saturating_add);
+            let own = saved.iter().filter(|(owner, _)| *owner == Some(project));
+            let own_mib = own.map(|(_, mib)| *mib).fold(0, u64::saturating_add);
+            if own_mib > fair::little(disk_mib) && all_mib > self.free_on(node, disk) {
+                let name = self.tenancy.projects.get(&project).map_or("", |project| project.name.as_str());
+                return Err(
+                    message::snapshots_exceed_share(name, &node.profile.name, own_mib).limit_reached()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The project and the size in MiB of each snapshot on a disk of a node; `None` selects the system disk.
+    fn snapshots_on(&self, node: NodeId, disk: Option<DiskId>) -> Vec<(Option<ProjectId>, u64)> {
+        let mut saved = Vec::new();
+        for unit in self.units_on(node) {
+            let Unit::Replica(volume) = unit else { continue };
+            let Some(status) = self.storage.volumes.get(&volume) else { continue };
+            if status.replicas.get(&node).is_some_and(|replica| replica.disk == disk) {
+                let project = self.project_of(unit.subject());
+                saved.extend(status.snapshots.iter().map(|snapshot| (project, snapshot.saved_mib)));
+            }
+        }
+        saved
     }
 
     /// The releases that use an archive, each as its application and its number.

@@ -70,6 +70,10 @@ catalogue! {
     project_webhook_needs_tls() = "a project's webhook must begin with https://";
     alert_paused(alert, project) = "the alert {alert} of project {project} is paused, because the user who added it has left the project";
 
+    // Shares of a server.
+    temporary_files_stopped(project, node) =
+        "the applications of project {project} cannot write temporary files on {node}, because they have used up its share of the system disk";
+
     // Mail.
     mail_queue_stuck(node, error) = "the mail queue on {node} is stuck: {error}";
 
@@ -257,6 +261,8 @@ catalogue! {
     trash_is_full() = "the project's trash holds more than its disk quota, or too many entries";
 
     // Snapshots in the replicas of volumes.
+    snapshots_exceed_share(project, node, used_mib) =
+        "the project's snapshots take {used_mib} MiB of a disk of {node}, which has no room for a further one to grow. Delete some: scpctl project files {project}";
     snapshot_not_taken() = "the volume changed while its snapshot was taken";
     snapshot_unreachable(volume) = "no server that is up has this snapshot: scpctl volume show {volume}";
     snapshot_lost(image) = "no replica has snapshot {image} any more: scpctl image show {image}";

@@ -82,6 +82,20 @@ fn a_snapshot_under_a_replaced_head_does_not_count() {
 }
 
 #[test]
+fn from_level_5_on_a_project_whose_snapshots_crowd_a_disk_gets_no_further_one() {
+    let mut world = with_snapshot();
+    report(&mut world, SnapshotReport::Sized { saved_mib: 102_400 });
+    ok(&mut world, "instant tuesday web begin\n instant tuesday web taken\n instant tuesday web claim");
+
+    ok(&mut world, "update-node a protocol=5\n update-node b protocol=5\n raise-level");
+    ok(&mut world, "instant friday web begin\n instant friday web taken");
+    refused(&mut world, "instant friday web claim", "take 102400 MiB of a disk of");
+
+    report(&mut world, SnapshotReport::Sized { saved_mib: 20_000 });
+    ok(&mut world, "instant friday web claim");
+}
+
+#[test]
 fn a_revert_keeps_the_replicas_and_only_its_own_head_ends_it() {
     let mut world = with_snapshot();
     let (id, old) = (volume(&world), head(&world));

@@ -60,10 +60,11 @@ finish_restore() {
         scpctl db delete "$new" --yes --purge
 }
 
-# Hides the vault behind a copy without the logs, on a disk that is too small for further files.
+# Hides the vault behind a copy without the logs, on a disk that is full.
 fill_vault_and_lose_logs() {
     mkdir -p /var/lib/scp/backups /run/vault && mount -t tmpfs -o size=256M,mode=700 vault /run/vault || return
     (cd /var/lib/scp/backups && find . \( -name 'full-*' -o -name 'done-*' \) ! -name '*.half' -exec cp --parents -t /run/vault {} +)
-    mount --bind /run/vault /var/lib/scp/backups
+    echo >/run/vault/filler && mount -o "remount,size=$(($(df --output=used -k /run/vault | tail -1)))k" /run/vault &&
+        mount --bind /run/vault /var/lib/scp/backups
 }
 eventually_too_full() { eventually shows 'too full for backups' db show "$1"; }

@@ -19,6 +19,7 @@ use std::{
 use scp_host::{
     file::{ignore_missing, make_dir, make_private_dir, names, parsed_names, replace, sync_dir},
     keys::{Keyring, ProjectKeyBytes},
+    space::Room,
 };
 use scp_model::{
     Digest, NodeId, ResourceId,
@@ -37,8 +38,6 @@ use crate::{
 /// Maximum number of queued mails per application, so that one application cannot crowd out the others.
 const MAILS_MAX: usize = 5000;
 const BYTES_MAX: u64 = 256 << 20;
-/// Free space that queued mail must leave on the disk for the Raft log.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 /// A temporary file of this age was left by a crash.
 const ABANDONED_AFTER_S: u64 = 3600;
 
@@ -122,11 +121,15 @@ impl Spool {
         make_private_dir(&self.run.join("mail-keys"))
     }
 
-    fn check_free_space(&self) -> io::Result<()> {
-        let disk = rustix::fs::statvfs(&self.data)?;
-        match disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
-            true => Err(io::Error::other("the server's disk is almost full")),
-            false => Ok(()),
+    /// Checks the room for an application's new mail, or with `None` for the replica of a mail that is accepted already.
+    fn check_free_space(&self, app: Option<ResourceId>) -> io::Result<()> {
+        let room = Room::of(&self.data, self.data.parent().unwrap_or(&self.data), app)?;
+        match room.spare_bytes() {
+            0 if room.is_share_used_up() => Err(io::Error::other(
+                "the project has used up its share of this server's system disk. See its waiting mail: scpctl mail queue",
+            )),
+            0 => Err(io::Error::other("the server's disk is almost full")),
+            _ => Ok(()),
         }
     }
 
@@ -183,7 +186,7 @@ impl Spool {
         if queued.len() >= MAILS_MAX || bytes > BYTES_MAX {
             return Err(io::Error::other("the application's mail queue is full. See why: scpctl mail queue"));
         }
-        self.check_free_space()?;
+        self.check_free_space(Some(instance.app))?;
         LAST_US.fetch_max(now_us(), Ordering::Relaxed);
         let queued_at_us = LAST_US.fetch_add(1, Ordering::Relaxed);
         self.write(MailId { queued_at_us, app: instance.app, epoch: instance.epoch.0 }, mail)
@@ -258,7 +261,7 @@ impl Spool {
         if !dir.exists() {
             self.create(replica.id.app)?;
         }
-        self.check_free_space()?;
+        self.check_free_space(None)?;
         let temporary = path.with_extension(total.to_string());
         let mut file =
             fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(&temporary)?;
@@ -290,4 +293,29 @@ fn cipher(app: ResourceId, key: Digest) -> (Keyring, KeyName) {
     let keyring = Keyring::default();
     keyring.replace([(CITY_KEY, ProjectKeyBytes::new(key.0))].into());
     (keyring, KeyName { project: CITY_KEY, resource: app })
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_host::space::Reserves;
+    use scp_model::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn a_project_without_a_share_left_does_not_stop_the_mail_of_another() {
+        let data = tempfile::tempdir().unwrap();
+        let spool = Spool { data: data.path().join("apps"), run: data.path().join("run") };
+        let [greedy, other] = [1, 2].map(ResourceId::from_u128);
+        Reserves { size_bytes: 0, raised: [(greedy, u64::MAX)].into() }.publish(data.path()).unwrap();
+        let send = |app| {
+            spool.open(app, Spool::PUBLIC_KEY).unwrap();
+            let mail = Mail { recipients: vec!["ana@example.org".into()], message: b"hello".to_vec() };
+            spool.add(InstanceKey { app, epoch: Epoch(1) }, &mail)
+        };
+
+        assert!(send(greedy).unwrap_err().to_string().contains("has used up its share"));
+        send(other).unwrap();
+        assert_eq!([greedy, other].map(|app| spool.list(app).unwrap().len()), [0, 1]);
+    }
 }

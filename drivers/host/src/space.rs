@@ -1,12 +1,18 @@
-//! How much of a server's system disk tenants' files may take: images, packages, dumps, and what instances write.
+//! How much of a server's system disk each kind of writer must leave free. The state comes first, then backups, then tenants' files.
 //!
 //! | who writes | must leave free |
 //! |---|---|
-//! | a project with [little](fair::little) on this disk | a sixteenth of the disk, which is more than triggers a purge of the trash |
-//! | any other project | an eighth, and all that volumes and databases were promised and have not written yet |
-//! | the platform, for what must run here | 1 GiB |
+//! | the Raft log, volumes and databases | nothing |
+//! | databases' backups, and queued mail | 1 GiB, or a thirty-second of a smaller disk |
+//! | files that a workload here waits for | 2 GiB, or a twentieth of a smaller disk |
+//! | files of a project with [little](fair::little) on this disk | a sixteenth, which is more than triggers a purge of the trash |
+//! | backups and mail of any other project | a tenth; see [`raised_reserve_bytes`] |
+//! | files of any other project | an eighth, and all that volumes and databases were promised and have not written yet |
 //!
-//! Every chunk is checked against the free space of that moment, so neither concurrent uploads nor data that expands get past it.
+//! Files are images, packages, dumps, and what instances write. Every chunk is checked against the free space of that moment, so
+//! neither concurrent uploads nor data that expands get past it.
+
+mod reserves;
 
 use std::{
     collections::BTreeMap,
@@ -20,12 +26,43 @@ use std::{
 
 use scp_model::{ImageId, ProjectId, fair};
 
+pub use self::reserves::{Reserves, Room};
 use crate::{fscrypt::free_bytes, lock};
 
 /// A server stores each file twice: as chunks, and in one piece.
 pub const COPIES: u64 = 2;
-/// What the platform's own writes leave for the Raft log and for workloads, on a disk of 16 GiB or more.
-const LAST_BYTES: u64 = 1 << 30;
+
+/// What backups and mail leave for the Raft log and for workloads.
+fn state_reserve_bytes(size_bytes: u64) -> u64 {
+    (size_bytes / 32).min(1 << 30)
+}
+
+/// What even the most urgent file leaves for backups and mail. It includes the [`state_reserve_bytes`].
+fn backup_reserve_bytes(size_bytes: u64) -> u64 {
+    (size_bytes / 20).min(2 << 30)
+}
+
+/// What a project has on a system disk, beside its volumes and databases.
+#[derive(Debug, Clone, Copy)]
+pub struct Held {
+    pub files_bytes: u64,
+    pub backups_and_mail_bytes: u64,
+}
+
+/// What a project's backups and mail must leave free, or `None` if it holds little. If they are much by themselves, they also leave
+/// what other projects' volumes and databases were promised and have not written yet.
+pub fn raised_reserve_bytes(
+    size_bytes: u64,
+    held: Held,
+    promised_to_others: impl FnOnce() -> u64,
+) -> Option<u64> {
+    let little = fair::little(size_bytes);
+    let tenth = size_bytes / 10;
+    if held.backups_and_mail_bytes > little {
+        return Some(tenth.max(promised_to_others().saturating_add(backup_reserve_bytes(size_bytes))));
+    }
+    (held.files_bytes.saturating_add(held.backups_and_mail_bytes) > little).then_some(tenth)
+}
 
 /// The system disk at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +83,7 @@ impl Space {
     }
 
     fn room_of_platform(self) -> u64 {
-        self.free_bytes.saturating_sub(LAST_BYTES.min(fair::little(self.size_bytes)))
+        self.free_bytes.saturating_sub(backup_reserve_bytes(self.size_bytes))
     }
 }
 
@@ -188,7 +225,35 @@ mod tests {
 
     #[test]
     fn a_failover_has_room_when_no_project_has() {
-        assert_eq!(disk(10, 70).room_of_platform(), 9 * GIB);
+        assert_eq!(disk(10, 70).room_of_platform(), 8 * GIB);
+    }
+
+    #[test]
+    fn on_a_disk_of_any_size_each_writer_leaves_room_for_the_more_important_one() {
+        for size_bytes in [1, 2, 8, 31, 32, 64, 4000].map(|gib| gib * GIB) {
+            let empty = Space { size_bytes, free_bytes: size_bytes, promised_bytes: 0 };
+            let much = Held { files_bytes: size_bytes, backups_and_mail_bytes: 0 };
+            let left = [
+                size_bytes - Room::new(size_bytes, size_bytes).spare_bytes(),
+                size_bytes - empty.room_of_platform(),
+                fair::little(size_bytes),
+                raised_reserve_bytes(size_bytes, much, || 0).unwrap(),
+                size_bytes - empty.room_bytes(size_bytes),
+            ];
+            assert!(left[0] > 0 && left.is_sorted_by(|less, more| less < more), "{left:?}");
+        }
+    }
+
+    #[test]
+    fn large_backups_leave_a_tenth_and_what_other_projects_were_promised() {
+        let reserve = |files_gib: u64, backups_gib: u64, promised_gib: u64| {
+            let held = Held { files_bytes: files_gib * GIB, backups_and_mail_bytes: backups_gib * GIB };
+            raised_reserve_bytes(160 * GIB, held, || promised_gib * GIB)
+        };
+        assert_eq!(reserve(5, 5, 70), None);
+        assert_eq!(reserve(50, 1, 70), Some(16 * GIB));
+        assert_eq!(reserve(0, 11, 0), Some(16 * GIB));
+        assert_eq!(reserve(0, 11, 70), Some(72 * GIB));
     }
 
     /// A disk whose free space is all promised, so that each project has room for 16 MiB.

@@ -1,5 +1,7 @@
 //! Tells the [system disk](scp_host::space) what the state has promised, and who stores what on it.
 
+mod reserves;
+
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -13,6 +15,7 @@ use scp_model::{ImageId, NodeId, ProjectId, Unit, database::Database, volume::Vo
 use scp_state::State;
 use tokio::time::Instant;
 
+pub(crate) use self::reserves::DiskReserves;
 use crate::consensus::machine::Published;
 
 /// How long a measurement of the volumes and databases is used. What they write meanwhile counts twice, which is on the safe side.

@@ -17,35 +17,14 @@ use std::{
 };
 
 use rustix::io::Errno;
-use scp_host::file::{
-    found, ignore_missing, make_dir, make_private_dir, names, parsed_names, sync_dir, write_private,
+use scp_host::{
+    file::{found, ignore_missing, make_dir, make_private_dir, names, parsed_names, sync_dir, write_private},
+    space::Room,
 };
 use scp_model::{DiskId, ResourceId};
 
 use super::vault::HALF;
 use crate::added_disk;
-
-/// Free space that backups must leave for the node's other needs.
-const FREE_BYTES_MIN: u64 = 2 << 30;
-
-#[derive(Clone, Copy)]
-pub(super) struct Space {
-    free_bytes: u64,
-    size_bytes: u64,
-}
-
-impl Space {
-    /// The space of the disk that a path is on, or would be created on.
-    pub(super) fn of(path: &Path) -> io::Result<Self> {
-        let disk = rustix::fs::statvfs(path.ancestors().find(|dir| dir.exists()).unwrap_or(path))?;
-        Ok(Self { free_bytes: disk.f_bavail * disk.f_frsize, size_bytes: disk.f_blocks * disk.f_frsize })
-    }
-
-    /// The space that backups and test restores may still use.
-    pub(super) fn spare_bytes(self) -> u64 {
-        self.free_bytes.saturating_sub(FREE_BYTES_MIN)
-    }
-}
 
 #[derive(Clone)]
 pub struct BackupFolders {
@@ -71,6 +50,11 @@ impl BackupFolders {
 
     pub(super) fn on_system(&self) -> PathBuf {
         self.vault.join(&self.name)
+    }
+
+    /// The room for these backups on the disk of `path`.
+    pub(super) fn room(&self, path: &Path) -> io::Result<Room> {
+        Room::of(path, self.vault.parent().unwrap_or(&self.vault), self.name.parse().ok())
     }
 
     fn disks(&self) -> PathBuf {
@@ -117,13 +101,13 @@ impl BackupFolders {
     /// Creates and returns the directory on an added disk for new files of this size, or `None` if they go to
     /// the system disk.
     pub(super) fn choose(&self, bytes: u64) -> io::Result<Option<PathBuf>> {
-        self.choose_by(bytes, Space::of)
+        self.choose_by(bytes, |path| self.room(path))
     }
 
     fn choose_by(
         &self,
         bytes: u64,
-        space: impl Fn(&Path) -> io::Result<Space>,
+        space: impl Fn(&Path) -> io::Result<Room>,
     ) -> io::Result<Option<PathBuf>> {
         if !spill_marker(&self.vault).exists() {
             return Ok(None);
@@ -152,7 +136,7 @@ impl BackupFolders {
 
     /// Moves the files from a disk that is being removed to the other disks, and then stops using its
     /// directory.
-    fn evacuate(&self, disk: DiskId, space: impl Fn(&Path) -> io::Result<Space> + Copy) -> io::Result<()> {
+    fn evacuate(&self, disk: DiskId, space: impl Fn(&Path) -> io::Result<Room> + Copy) -> io::Result<()> {
         let dir = self.copies(disk).join(self.name_on_added());
         let complete = || {
             let all = unless_lost(names(&dir))?.unwrap_or_default();
@@ -248,7 +232,10 @@ pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
     write_private(leaving_marker(vault, disk), "")?;
     let (markers, suffix) = (names(vault)?, format!(".{disk}"));
     let mut databases = markers.iter().filter_map(|it| it.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
-    let moved = databases.try_for_each(|id| BackupFolders::new(vault, id).evacuate(disk, Space::of));
+    let moved = databases.try_for_each(|id| {
+        let folders = BackupFolders::new(vault, id);
+        folders.evacuate(disk, |path| folders.room(path))
+    });
     // On failure, unmark the disk as leaving, because the administrator may decide to keep it.
     moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(vault, disk))))
 }
@@ -263,9 +250,9 @@ mod tests {
         let folders = BackupFolders::new(&data.path().join("backups"), "shop");
         fs::create_dir_all(folders.copies(disk)).unwrap();
         let system_gib = |gib: u64| {
-            move |path: &Path| -> io::Result<Space> {
-                let bytes = (if path.ends_with("copies") { 900 } else { gib }) << 30;
-                Ok(Space { free_bytes: bytes, size_bytes: bytes })
+            move |path: &Path| -> io::Result<Room> {
+                let free_gib = if path.ends_with("copies") { 900 } else { gib };
+                Ok(Room::new(900 << 30, free_gib << 30))
             }
         };
         BackupFolders::allow_added_disks(&folders.vault).unwrap();
@@ -284,9 +271,9 @@ mod tests {
         let (data, disk) = (tempfile::tempdir().unwrap(), DiskId::from_u128(1));
         let folders = BackupFolders::new(&data.path().join("backups"), "shop");
         fs::create_dir_all(folders.copies(disk)).unwrap();
-        let space = |path: &Path| -> io::Result<Space> {
+        let space = |path: &Path| -> io::Result<Room> {
             let gib: u64 = if path.ends_with("copies") { 900 } else { 20 };
-            Ok(Space { free_bytes: gib << 30, size_bytes: gib << 30 })
+            Ok(Room::new(gib << 30, gib << 30))
         };
         let choose = |gib: u64| folders.choose_by(gib << 30, space).unwrap();
         assert_eq!(choose(15), None, "the server may return to release 0.3");

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, io, time::Duration};
 
 use scp_model::{NodeId, Timestamp, backoff::Backoff, endpoint::NodeAddress};
-use tokio::{net::UnixStream, time::sleep};
+use tokio::{
+    net::UnixStream,
+    time::{sleep, timeout},
+};
 
 use super::{
     catalog::{Catalog, HOUR_MS, MARKER, name, time_of},
@@ -14,6 +17,8 @@ use super::{
 use crate::engine::whole;
 
 const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
+/// How often files expire while nothing is archived. Holders without room accept no log until then.
+const EXPIRY_EVERY: Duration = Duration::from_secs(15 * 60);
 /// Backoff for full backups, so that one that keeps failing does not keep the primary busy.
 const RETRY: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
 /// Number of retries of failed backup maintenance before the backoff starts. They cover brief failures, as
@@ -55,7 +60,17 @@ impl Keeping {
     pub(super) async fn run_maintenance(&self) {
         let (mut archived, mut survey, mut failures) = (self.archived.subscribe(), Survey::default(), 0_u32);
         archived.mark_changed();
-        while archived.changed().await.is_ok() {
+        loop {
+            match timeout(EXPIRY_EVERY, archived.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return,
+                Err(_) => {
+                    if let Err(error) = self.sync(&mut survey).await {
+                        tracing::warn!(database = %self.site.database, %error, "backups were not synced");
+                    }
+                    continue;
+                }
+            }
             let Some(end) = archived.borrow_and_update().as_ref().map(|it| it.end) else { continue };
             let error = self.maintain(end, &mut survey).await.err().map(|error| error.to_string());
             self.report.send_modify(|report| report.maintenance_error.clone_from(&error));

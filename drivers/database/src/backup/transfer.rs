@@ -16,7 +16,7 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use super::{BackupFolders, ChainFile, Vaults, folders::Space, remote::union, vault};
+use super::{BackupFolders, ChainFile, Vaults, remote::union, vault};
 use crate::secrets::{BackupKeys, Secrets};
 
 /// Whether a server that is up has a full backup of the database.
@@ -76,7 +76,7 @@ impl FetchedBackup {
             // The encryption adds less than a thousandth, and each file takes whole blocks.
             let needed: u64 = files.iter().map(|file| file.bytes + file.bytes / 1000 + 4096).sum();
             let spare =
-                Space::of(&folders.choose(needed)?.unwrap_or_else(|| folders.on_system()))?.spare_bytes();
+                folders.room(&folders.choose(needed)?.unwrap_or_else(|| folders.on_system()))?.spare_bytes();
             if spare < needed {
                 let why = format!(
                     "its backup needs {} MiB on one disk of this server, which can spare {} MiB. Free space or add a disk: \

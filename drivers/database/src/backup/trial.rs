@@ -25,7 +25,6 @@ use tokio::time::timeout;
 use super::{
     BackupFolders, Rehearsal, Vaults,
     catalog::{Catalog, HOUR_MS, name, number_of, time_of},
-    folders::Space,
     keep::{Keeping, now},
     restore,
     source::used_bytes,
@@ -141,24 +140,24 @@ impl Trial {
         let _turn = self.vaults.trials.lock().await;
         self.clean().await?;
         let used = used_bytes(&self.site)?;
-        let dir = BackupFolders::new(&self.vaults.vault, NAME).choose(used)?;
-        let dir = dir.unwrap_or_else(|| self.vaults.vault.clone());
-        self.check_capacity(&dir, used)?;
+        let folders = BackupFolders::new(&self.vaults.vault, NAME);
+        let dir = folders.choose(used)?.unwrap_or_else(|| self.vaults.vault.clone());
+        self.check_capacity(folders.room(&dir)?.spare_bytes(), used)?;
         ignore_missing(fs::remove_file(self.site.run.join(LOG)))?;
         let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
         let tried = tokio::select! {
             tried = timeout(within, self.restore_and_check(&dir)) => {
                 tried.unwrap_or_else(|_| Err(io::Error::other("the test restore takes too long")))
             }
-            () = vault::nearly_full(&dir) => Err(postponed("the disk of the primary's server is nearly full")),
+            () = vault::nearly_full(&folders, &dir) => Err(postponed("the disk of the primary's server is nearly full")),
         };
         tried.and(self.clean().await)
     }
 
     /// Checks the free capacity. Placement reserves some for a test restore, but overcommit and growing
     /// databases can use it up.
-    fn check_capacity(&self, dir: &Path, used: u64) -> io::Result<()> {
-        if Space::of(dir)?.spare_bytes() < used {
+    fn check_capacity(&self, spare_bytes: u64, used: u64) -> io::Result<()> {
+        if spare_bytes < used {
             return Err(postponed("the primary's server has too little free disk space for a second copy"));
         }
         let memory = fs::read_to_string("/proc/meminfo")?;

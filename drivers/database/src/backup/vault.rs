@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    folders::{BackupFolders, Space},
+    folders::BackupFolders,
     sealed::{is_truncated, piece, plain_bytes},
 };
 
@@ -71,9 +71,9 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
                 None => folders.choose(0)?.unwrap_or_else(|| folders.on_system()).join(name),
             };
             let dir = path.with_file_name("");
-            has_room(&dir)?;
+            has_room(&folders, &dir)?;
             tokio::spawn(async move {
-                if let Err(error) = take(&path, far, || has_room(&dir)).await {
+                if let Err(error) = take(&path, far, || has_room(&folders, &dir)).await {
                     tracing::warn!(path = %path.display(), %error, "a backup was not taken");
                 }
             });
@@ -153,16 +153,20 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-fn has_room(vault: &Path) -> io::Result<()> {
-    match Space::of(vault)?.spare_bytes() {
+fn has_room(folders: &BackupFolders, dir: &Path) -> io::Result<()> {
+    let room = folders.room(dir)?;
+    match room.spare_bytes() {
+        0 if room.is_share_used_up() => Err(io::Error::other(
+            "the project has used up its share of this server's system disk. Have an administrator add a disk: scpctl storage list",
+        )),
         0 => Err(io::Error::other("the disk of this server is too full for backups")),
         _ => Ok(()),
     }
 }
 
 /// Returns when the disk is nearly full.
-pub(super) async fn nearly_full(vault: &Path) {
-    while has_room(vault).is_ok() {
+pub(super) async fn nearly_full(folders: &BackupFolders, dir: &Path) {
+    while has_room(folders, dir).is_ok() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -282,6 +286,19 @@ mod tests {
         let taken = take(&dir.path().join("full-1"), far, || Err(io::ErrorKind::StorageFull.into())).await;
         assert_eq!(taken.unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_project_without_a_share_left_does_not_stop_the_backups_of_another() {
+        let data = tempfile::tempdir().unwrap();
+        let vault = data.path().join("backups");
+        let [greedy, other] = [1, 2].map(ResourceId::from_u128);
+        let reserves = scp_host::space::Reserves { size_bytes: 0, raised: [(greedy, u64::MAX)].into() };
+        reserves.publish(data.path()).unwrap();
+
+        let refusal = open(&vault, greedy, &["put", "log-1"]).await.unwrap_err();
+        assert!(refusal.to_string().contains("has used up its share"), "{refusal}");
+        open(&vault, other, &["put", "log-1"]).await.unwrap();
     }
 
     #[tokio::test]

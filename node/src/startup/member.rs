@@ -4,12 +4,7 @@
 //! The mesh starts before Raft, which uses it as its transport; the service answers "starting" until all
 //! parts are up. At shutdown, leadership is handed over first, and then the listeners close.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    path::Path,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use axum::Router;
@@ -43,7 +38,7 @@ use crate::{
     },
     listeners::{cluster_access::ClusterAccess, serve},
     peers::{
-        disk_capacity::{DiskCapacity, with_capacity},
+        disk_capacity::{DiskCapacity, DiskSizes, StoredFiles, with_capacity},
         finder::Finder,
         profile::{self, Profile},
         server_checks,
@@ -63,7 +58,7 @@ use crate::{
         networks::NetworkProbes,
         scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
         snapshots::SnapshotUpkeep,
-        system_disk::DiskAccounts,
+        system_disk::{DiskAccounts, DiskReserves},
         volume_backups::VolumeBackups,
         volume_checks::ImageRepair,
         volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
@@ -290,10 +285,10 @@ fn name(config: &Config) -> String {
 /// The services that every node runs.
 fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, audit: Option<Arc<Archive>>) {
     let (proposer, data_dir) = (&core.proposer, &start.config.data_dir);
-    let disk_mib = Arc::new(AtomicU64::new(start.server.capacity.disk_mib));
+    let disk = DiskSizes::new(start.server.capacity.disk_mib);
     let profile = || Profile {
         proposer: proposer.clone(),
-        truth: with_capacity(profile::truth(start.server.clone(), start.config.clone()), disk_mib.clone()),
+        truth: with_capacity(profile::truth(start.server.clone(), start.config.clone()), disk.clone()),
         compute: start.server.compute.clone(),
     };
     let alerts = Alerts {
@@ -308,7 +303,8 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     };
     crate::identity::encryption::start_services(core, &start.server.custody);
     core.start_service(profile().into_service());
-    core.start_service(DiskCapacity::new(profile(), disk_mib.clone(), data_dir.clone()));
+    core.start_service(DiskCapacity::new(profile(), disk.clone(), data_dir.clone()));
+    core.start_service(StoredFiles::new(profile(), disk.clone(), start.server.images.dir().to_owned()));
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
@@ -318,8 +314,9 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
-    let accounts = DiskAccounts::new(proposer.me(), proposer.published.clone(), data_dir.clone());
-    start.server.images.disk().follow(Arc::new(accounts));
+    let accounts = Arc::new(DiskAccounts::new(proposer.me(), proposer.published.clone(), data_dir.clone()));
+    start.server.images.disk().follow(accounts.clone());
+    core.start_service(DiskReserves::new(accounts));
     core.start_service(Shredding::new(data_dir, &start.server));
     if let Some(encryption) = ImageEncryption::new(proposer.clone(), &start.server) {
         core.start_service(encryption);

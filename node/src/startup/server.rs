@@ -36,7 +36,7 @@ use crate::{
 /// Release of this binary.
 pub const SOFTWARE: &str = env!("CARGO_PKG_VERSION");
 
-/// Disk space reserved for logs, snapshots and other nodes' images, in MiB.
+/// Disk space reserved for logs, snapshots and the first GiB of stored files, in MiB.
 const RESERVED_DISK_MIB: u64 = 4 << 10;
 
 /// This server's drivers, and the resources that they share.

@@ -217,6 +217,14 @@ pub fn disk_mib(dir: &Path) -> io::Result<u64> {
     Ok(free_before.min(free_mib(dir)?) + ours)
 }
 
+/// The space that `dir` uses on its parent's file system. That is none if another disk is mounted there.
+pub fn used_mib(dir: &Path) -> io::Result<u64> {
+    if fs::metadata(dir)?.dev() != fs::metadata(dir.parent().unwrap_or(dir))?.dev() {
+        return Ok(0);
+    }
+    Ok(used_bytes(dir, &mut BTreeSet::new())? >> 20)
+}
+
 /// The free space of the file system that holds `dir`.
 pub fn free_mib(dir: &Path) -> io::Result<u64> {
     let volume = rustix::fs::statvfs(dir)?;

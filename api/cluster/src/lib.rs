@@ -196,6 +196,8 @@ pub struct PoolTraffic {
 pub const UNLOCK_SERVICE: &str = "unlock";
 /// Name of the service that reports a failure while this node's mail queue is stuck.
 pub const MAIL_SERVICE: &str = "mail";
+/// Name of the service that reports a failure while a project's temporary disks are stopped. Its error is that project's id.
+pub const STOPPED_DISKS_SERVICE: &str = "temporary-disks";
 
 /// A mail in a node's queue, without its addresses and content.
 #[derive(Debug, Serialize, Deserialize)]

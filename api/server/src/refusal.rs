@@ -45,12 +45,18 @@ impl Call {
         let rejection = self.concealed(rejection);
         match &rejection {
             Rejection::NameTaken { kind, name } => name_taken(state, asked, kind, name, &rejection),
-            Rejection::QuotaExceeded { resource, used, asked: more, .. } => {
+            Rejection::QuotaExceeded { resource, limit, used, asked: more } => {
                 let project = asked.and_then(Asked::project).or(project);
-                let project = project.and_then(|project| project_name(state, project));
                 let wanted = used.saturating_add(*more);
+                let trashed_mib = project.map_or(0, |project| trashed_files_mib(state, project));
+                let project = project.and_then(|project| project_name(state, project));
                 let command = quota_command(project.as_deref().unwrap_or("PROJECT"), *resource, wanted);
+                let is_trash_at_fault = trashed_mib >= wanted.saturating_sub(*limit).max(1);
                 let remedy = match project {
+                    Some(project) if *resource == QuotaResource::DiskMib && is_trash_at_fault => format!(
+                        "Deleted objects keep their packages and images. Purge them (scpctl trash list --project {project}; \
+                         scpctl trash purge NAME), or ask an administrator for a larger quota: {command}"
+                    ),
                     Some(project) if *resource == QuotaResource::DiskMib => format!(
                         "Delete volumes, or files such as images and old packages (scpctl project files {project}), or ask \
                          an administrator for a larger quota: {command}"
@@ -303,6 +309,20 @@ fn name_taken(
 fn is_going(state: &State, asked: Option<&Asked>, name: &str) -> bool {
     let Some(Subject::Vm(id)) = asked.and_then(|asked| state.named(asked.scope, name)) else { return false };
     state.compute.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
+}
+
+/// What the files that only the trash keeps count against a project's disk quota.
+fn trashed_files_mib(state: &State, project: ProjectId) -> u64 {
+    let is_trashed = |id| state.is_trashed(Subject::Resource(ResourceKey { kind: Kind::App, id }));
+    let trashed = state.files_of(project).filter(|file| {
+        let apps: Vec<_> = state.releases_using(file.id).map(|(app, _)| app).collect();
+        if apps.is_empty() {
+            return file.is_deleted
+                && state.trash_of(project).flat_map(Resource::images).any(|id| id == file.id);
+        }
+        apps.into_iter().all(is_trashed)
+    });
+    trashed.map(|file| state.counted_mib(file)).sum()
 }
 
 fn project_name(state: &State, project: ProjectId) -> Option<String> {

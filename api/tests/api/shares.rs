@@ -45,6 +45,19 @@ async fn a_file_beyond_the_quota_is_refused_before_its_data_with_the_command_tha
     }
 }
 
+#[tokio::test]
+async fn a_refusal_names_the_trash_if_its_packages_take_the_room() {
+    let city = FakeCity::risen().await;
+    push(&city, "member", "shop", json!({})).await.ok();
+    limit_disk(&city, 1).await;
+    let remedy =
+        async || trickle(&city, "member", "images", 4).await.problem("quota_exceeded")["remedy"].to_string();
+    assert!(!remedy().await.contains("trash"));
+
+    city.delete("member", "/v1/apps/shop").await.ok();
+    assert!(remedy().await.contains("scpctl trash purge"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_upload_counts_against_the_quota_while_it_arrives() {
     let city = FakeCity::risen().await;

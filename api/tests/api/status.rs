@@ -237,6 +237,22 @@ async fn a_service_that_keeps_failing_is_named_with_its_node_and_its_error() {
 }
 
 #[tokio::test]
+async fn stopped_temporary_disks_are_named_with_their_project_and_node() {
+    let (city, [_, second, _]) = three().await;
+    let state = city.cluster.snapshot();
+    let project = state.tenancy.projects.values().find(|project| project.name.as_str() == "default");
+    let error = project.map(|project| project.id.to_string());
+    let failing = ServiceHealth { name: "temporary-disks".into(), error, ..ServiceHealth::default() };
+    answers(&city, second, |standing| standing.failing_services = vec![failing]);
+
+    let status = city.get("admin", "/v1/status").await.ok();
+    let warnings = status["warnings"].as_array().expect("warnings");
+    let warning = warnings.iter().find(|warning| warning["code"] == "temporary_files_stopped");
+    let message = warning.expect("a warning")["message"].as_str().expect("a message");
+    assert!(message.contains("project default cannot write temporary files on second"), "{message}");
+}
+
+#[tokio::test]
 async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
     let (city, [first, second, third]) = three().await;
     let vm = city.vm("web").await;

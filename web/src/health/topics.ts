@@ -26,6 +26,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^(few_voters|frequent_elections|agreement_)/, SERVER, "quorum-loss", "servers"],
   [/^(keeps_failing|service_failing|orphans)/, SERVER, "monitoring/logs", "servers"],
   [/^no_spare_room/, "No spare capacity", "users/capacity", "servers"],
+  [/^temporary_files_/, STORAGE, "users/shares-of-a-server", "servers"],
   [/^(disk_full|disk_fills_up|read_only)/, STORAGE, "disk-full/what-to-do", "servers"],
   [/^(disk_hung|slow_disk|smart_|raid_)/, STORAGE, "server-health/disks", "servers"],
   [/^disk_/, STORAGE, "volumes/disks-for-volumes", "servers"],

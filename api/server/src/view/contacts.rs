@@ -2,7 +2,7 @@
 
 use scp_cluster::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
 use scp_model::{
-    Kind, ResourceKey, Timestamp, Unit,
+    Kind, ProjectId, ResourceKey, Timestamp, Unit,
     node::Node,
     op::{Failing, OpSubject},
     volume::Volume,
@@ -65,6 +65,8 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
                 "Delivery is retried. List the mail: scpctl mail queue",
             )
             .about(node);
+        } else if service.name == scp_cluster::STOPPED_DISKS_SERVICE {
+            temporary_files_stopped(state, node, service, names, out);
         } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
             service_fails(node, service, out);
         }
@@ -88,6 +90,24 @@ fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, 
     if !may_be_off(state, node, now) {
         added.critical();
     }
+}
+
+fn temporary_files_stopped(
+    state: &State,
+    node: &str,
+    service: &ServiceHealth,
+    names: Names,
+    out: &mut Warnings,
+) {
+    let id = service.error.as_deref().and_then(|id| id.parse::<ProjectId>().ok());
+    let Some(project) = id.and_then(|id| state.tenancy.projects.get(&id)) else { return };
+
+    let project = names.of(&project.name, project.id);
+    let message = scp_model::message::temporary_files_stopped(&project, node);
+    let remedy = format!(
+        "End its tasks, or restart the application that has written the files: scpctl app list --project {project}"
+    );
+    out.add_coded("temporary_files_stopped", &message, &remedy).about(node);
 }
 
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {

@@ -184,6 +184,15 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
         let mut seen = BTreeSet::new();
         error.why.extend(log.lines.iter().filter(|line| seen.insert(&line.text)).map(logs::brief));
     }
+    // The state stores a build's refusal only as this text, which is frozen.
+    if let Some(project) = &now.project
+        && why.contains("its result cannot be stored: the project may have")
+    {
+        return error.remedy(format!(
+            "delete old files, or ask an administrator for a larger quota. See them: scpctl project files {}",
+            project.name
+        ));
+    }
     error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
 }
 

@@ -11,7 +11,7 @@ use scp_app::{AppDisk, Ballast};
 use scp_host::space::Space;
 use scp_model::{ProjectId, fair};
 use scp_state::State;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::Applications;
 use crate::{consensus::machine::Published, startup::services::Service};
@@ -25,19 +25,49 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const STOPPED_NOTE: &str = "the project's temporary files have reached its share of this server's system disk. Writes \
                             outside shares fail until the project deletes some, or the server has more space";
 
-/// The ballast on each stopped disk, by its device.
-type Stopped = BTreeMap<u64, Ballast>;
+/// The project and the ballast of each stopped disk, by its device.
+type Stopped = BTreeMap<u64, (ProjectId, Ballast)>;
 
 pub(super) struct DiskGrowth {
     apps: Arc<Applications>,
     published: Published,
     stopped: Stopped,
+    /// One of the projects whose disks are stopped.
+    stopped_project: watch::Sender<Option<ProjectId>>,
     pause: Duration,
 }
 
 impl DiskGrowth {
     pub(super) fn new(apps: Arc<Applications>, published: Published) -> Self {
-        Self { apps, published, stopped: Stopped::new(), pause: PAUSE_MIN }
+        Self {
+            apps,
+            published,
+            stopped: Stopped::new(),
+            stopped_project: watch::Sender::default(),
+            pause: PAUSE_MIN,
+        }
+    }
+
+    pub(super) fn warning(&self) -> StoppedDisks {
+        StoppedDisks(self.stopped_project.subscribe())
+    }
+}
+
+/// Service that fails while disks are stopped, so that `scpctl status` shows a warning.
+pub(super) struct StoppedDisks(watch::Receiver<Option<ProjectId>>);
+
+impl Service for StoppedDisks {
+    const NAME: &str = scp_cluster::STOPPED_DISKS_SERVICE;
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let project = *self.0.borrow_and_update();
+        project.map_or(Ok(()), |project| Err(anyhow::anyhow!("{project}")))
+    }
+
+    async fn wait(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
     }
 }
 
@@ -60,17 +90,20 @@ fn stop_disks(apps: &Applications, state: &State, stopped: &mut Stopped) -> io::
     let mut before = std::mem::take(stopped);
     for (project, disks) in by_project {
         // One broken disk must not let the others grow, here and below.
-        let used = disks.iter().filter_map(|disk| disk.used_bytes(before.get(&disk.device)).ok());
+        let used = disks.iter().filter_map(|disk| {
+            let ballast = before.get(&disk.device).map(|(_, ballast)| ballast);
+            disk.used_bytes(ballast).ok()
+        });
         if !must_stop(space, used.sum()) {
             continue;
         }
 
         let mut newly_stopped = BTreeSet::new();
         for disk in disks {
-            if let Some(ballast) = before.remove(&disk.device) {
-                stopped.insert(disk.device, ballast);
+            if let Some(entry) = before.remove(&disk.device) {
+                stopped.insert(disk.device, entry);
             } else if let Ok(ballast) = disk.stop_growth() {
-                stopped.insert(disk.device, ballast);
+                stopped.insert(disk.device, (project, ballast));
                 newly_stopped.insert(disk.app);
             }
         }
@@ -93,6 +126,8 @@ impl Service for DiskGrowth {
         let measure = move || (stop_disks(&apps, &state, &mut stopped), stopped);
         let (space, stopped) = spawn_blocking(measure).await?;
         self.stopped = stopped;
+        let project = self.stopped.values().map(|(project, _)| *project).min();
+        self.stopped_project.send_if_modified(|known| std::mem::replace(known, project) != project);
         let space = space?;
 
         let safe_for = Duration::from_secs(space.room_bytes(u64::MAX) / WRITE_BYTES_A_SECOND);

@@ -167,7 +167,9 @@ impl Applications {
             certificate.follow(),
         ));
         core.start_service(certificate);
-        core.start_service(growth::DiskGrowth::new(self.clone(), proposer.published.clone()));
+        let disk_growth = growth::DiskGrowth::new(self.clone(), proposer.published.clone());
+        core.start_service(disk_growth.warning());
+        core.start_service(disk_growth);
         core.start_service(core.power.pausing(shares::ShareProcesses::new(
             self.clone(),
             proposer,

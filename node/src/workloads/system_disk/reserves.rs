@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{DiskAccounts, written_bytes};
-use crate::services::Service;
+use crate::startup::services::Service;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A database has thousands of backup files. They are counted again only when the free space has changed by this part of the

@@ -50,7 +50,8 @@ impl State {
 
     /// Checks that a further snapshot of a volume cannot take the space of other projects. Each snapshot can grow by its volume's
     /// size, and nothing reserves that. Where the project's snapshots are much already, it must fit into the unallocated space.
-    pub(crate) fn may_add_snapshot(&self, project: ProjectId, volume: ResourceId) -> Result<(), Rejection> {
+    /// The API calls this before it takes the snapshot.
+    pub fn may_add_snapshot(&self, project: ProjectId, volume: ResourceId) -> Result<(), Rejection> {
         if self.level < Level::FIFTH {
             return Ok(());
         }

@@ -29,11 +29,6 @@ impl Effect for RegisterImage {
         let expires = self.changes.iter().any(|change| matches!(change, ImageChange::ExpiresAt(_)));
         if self.pending == Pending::InReplicas && !expires {
             change.state.may_store(self.project, 1)?;
-            for wanted in &self.changes {
-                if let ImageChange::Snapshot { volume, .. } = wanted {
-                    change.state.may_add_snapshot(self.project, *volume)?;
-                }
-            }
         }
 
         let progress = ImageChange::Progress { from: Pending::Queued, to: self.pending.clone() };

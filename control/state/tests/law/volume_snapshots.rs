@@ -84,15 +84,17 @@ fn a_snapshot_under_a_replaced_head_does_not_count() {
 #[test]
 fn from_level_5_on_a_project_whose_snapshots_crowd_a_disk_gets_no_further_one() {
     let mut world = with_snapshot();
-    report(&mut world, SnapshotReport::Sized { saved_mib: 102_400 });
-    ok(&mut world, "instant tuesday web begin\n instant tuesday web taken\n instant tuesday web claim");
+    let project = ProjectId::from_u128(world.number("project", "default"));
+    let check = |world: &mut World, saved_mib| {
+        report(world, SnapshotReport::Sized { saved_mib });
+        world.state.may_add_snapshot(project, volume(world))
+    };
+    assert_eq!(check(&mut world, 102_400), Ok(()));
 
     ok(&mut world, "update-node a protocol=5\n update-node b protocol=5\n raise-level");
-    ok(&mut world, "instant friday web begin\n instant friday web taken");
-    refused(&mut world, "instant friday web claim", "take 102400 MiB of a disk of");
-
-    report(&mut world, SnapshotReport::Sized { saved_mib: 20_000 });
-    ok(&mut world, "instant friday web claim");
+    let refusal = check(&mut world, 102_400).unwrap_err().to_string();
+    assert!(refusal.contains("take 102400 MiB of a disk of"), "{refusal}");
+    assert_eq!(check(&mut world, 20_000), Ok(()), "the disk has room for them");
 }
 
 #[test]

@@ -127,6 +127,7 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
         .collect();
     let images = images(run, work, &sources)?;
     for source in &sources {
+        call.state.may_add_snapshot(work.project, source.id)?;
         copy_keeps_policy(call, source.id, work.project).await?;
     }
     call.look(Access::Content, Subject::Vm(work.vm)).await?;

@@ -68,6 +68,7 @@ async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Prob
     }
     let about = About { id, project, name: work.name.clone(), visibility };
     worth_sending(call, &about, 1)?;
+    call.state.may_add_snapshot(project, volume)?;
     let taken = call.cluster().take_snapshot(None, &[volume], SnapshotOwner::Unclaimed).await?;
     Ok(taken.map(|it| about.claim(volume, it.id)))
 }

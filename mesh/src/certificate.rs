@@ -125,9 +125,10 @@ pub fn all_from_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, Certifica
 /// that CA.
 pub(crate) fn subject_names(der: &[u8]) -> Result<DistinguishedName, CertificateError> {
     let (parsed, mut names) = (parse(der)?, DistinguishedName::new());
-    let organisation = parsed.subject().iter_organization().map(|it| (DnType::OrganizationName, it));
-    for (kind, value) in
-        organisation.chain(parsed.subject().iter_common_name().map(|it| (DnType::CommonName, it)))
+    let organisation =
+        parsed.subject().iter_organization().map(|attribute| (DnType::OrganizationName, attribute));
+    for (kind, value) in organisation
+        .chain(parsed.subject().iter_common_name().map(|attribute| (DnType::CommonName, attribute)))
     {
         names.push(kind, value.as_str().map_err(|_| CertificateError::Malformed)?);
     }

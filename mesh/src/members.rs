@@ -96,13 +96,14 @@ impl Members {
     /// Returns the CA with which to verify unlisted keys: the newer of the list's CA and `own`, which issued
     /// this node's certificate.
     pub(crate) fn newest<'a>(&'a self, own: &'a [u8]) -> &'a [u8] {
-        let is_listed = self.authorities.iter().any(|it| **it == *own);
+        let is_listed = self.authorities.iter().any(|authority| **authority == *own);
         self.authorities.first().filter(|_| is_listed).map_or(own, |it| it)
     }
 
     /// Parses `leaf` if its key is a member's, and any current or former CA of the city issued it.
     pub(crate) fn of_member(&self, leaf: &[u8]) -> Option<Certificate> {
-        let facts = self.authorities.iter().find_map(|it| certificate::issued_by(leaf, it).ok())?;
+        let facts =
+            self.authorities.iter().find_map(|authority| certificate::issued_by(leaf, authority).ok())?;
         (self.look_up(&facts) == Known::Member).then_some(facts)
     }
 

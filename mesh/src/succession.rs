@@ -60,11 +60,11 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
     let names = servers
         .iter()
         .map(|server| server.name.to_string())
-        .filter(|it| DnsName::try_from(it.as_str()).is_ok());
+        .filter(|name| DnsName::try_from(name.as_str()).is_ok());
     let names: Vec<String> = names.collect();
     let loopback: [IpAddr; 2] = [[127, 0, 0, 1].into(), [0, 0, 0, 0, 0, 0, 0, 1].into()];
     let mut addresses: Vec<IpAddr> =
-        servers.iter().flat_map(|it| it.addresses.clone()).chain(loopback).collect();
+        servers.iter().flat_map(|server| server.addresses.clone()).chain(loopback).collect();
     addresses.sort_unstable();
     addresses.dedup();
     let only =
@@ -75,8 +75,8 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
     // named like a top-level domain, such as `cloud`.
     let below = names.iter().map(|name| format!(".{name}"));
     let is_needed = |suffix: &String| {
-        domains.iter().chain(&names).any(|it| it.ends_with(suffix))
-            || domains.iter().any(|it| *it == suffix[1..])
+        domains.iter().chain(&names).any(|domain| domain.ends_with(suffix))
+            || domains.iter().any(|domain| *domain == suffix[1..])
     };
     NameConstraints {
         permitted_subtrees: permitted

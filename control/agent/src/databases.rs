@@ -116,7 +116,10 @@ impl Round<'_> {
 
 fn built_versions(state: &State, database: &Database) -> BTreeSet<String> {
     let recipes = Software::Engine(database.engine).recipes().filter(|_| state.level >= Level::FOURTH);
-    recipes.filter(|it| state.root_archive(&(*it).into()).is_some()).map(|it| it.version.into()).collect()
+    recipes
+        .filter(|recipe| state.root_archive(&(*recipe).into()).is_some())
+        .map(|recipe| recipe.version.into())
+        .collect()
 }
 
 /// Clears those fields of a database member's status that release 0.2 (format level 2) cannot read.

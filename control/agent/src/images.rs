@@ -53,7 +53,7 @@ impl Round<'_> {
         for id in world.images.iter().copied().filter(unknown) {
             // Restart the grace period before the unknown image is deleted. An operation on this node may
             // still commit it, even after a long loss of quorum.
-            if state.operations.running_on(self.me).any(|it| it.may_store(id)) {
+            if state.operations.running_on(self.me).any(|operation| operation.may_store(id)) {
                 self.memory.unknown_images.insert(id, now);
             }
             let since: Timestamp = *self.memory.unknown_images.entry(id).or_insert(now);
@@ -179,7 +179,7 @@ impl Round<'_> {
     /// does not know (an orphan) could be based on any image.
     fn drop_image(&mut self, image: ImageId) {
         let uses =
-            |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.images().any(|it| it == image));
+            |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.images().any(|used| used == image));
         let seen = self.world.vms.values().any(|fact| {
             match claim(self.state, self.me, fact.vm.into(), fact.epoch) {
                 Claim::Ours | Claim::Ended => {

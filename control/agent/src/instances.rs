@@ -86,7 +86,7 @@ impl Round<'_> {
         let failure = pace
             .failure
             .as_ref()
-            .filter(|it| it.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
+            .filter(|failure| failure.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
         Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
     }
 }
@@ -138,7 +138,8 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     let persistence = template.persistence.clone().filter(|_| has_services);
     // For the live release, resolve merge conflicts by keeping the application's files. After a failed rollout that
     // release is merged into the persistent files again, and must start regardless of what the failed release left.
-    let merge = persistence.as_ref().map(|it| if is_live { Conflicts::Keep } else { it.conflicts });
+    let merge =
+        persistence.as_ref().map(|persistence| if is_live { Conflicts::Keep } else { persistence.conflicts });
     let service = match instance.job {
         Job::Task(number) => app.status.tasks.get(&number)?.service.clone(),
         Job::Web(_) | Job::Build | Job::Release | Job::Stage => None,
@@ -170,11 +171,12 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
 /// The routes that an application is told it has. A copy made for a test restore has no host name, so it is
 /// told the original application's routes, because its code may reject other names.
 fn routes_seen_by(state: &State, app: AppRecord<'_>) -> Vec<Route> {
-    let original = match state.proof_of(Subject::Resource(app.resource.key())).map(|it| it.work.subject()) {
-        Some(Subject::Resource(key)) => state.app(key.id),
-        Some(_) | None => None,
-    };
-    state.routes_of(original.map_or(&app.spec.site, |it| &it.spec.site))
+    let original =
+        match state.proof_of(Subject::Resource(app.resource.key())).map(|proof| proof.work.subject()) {
+            Some(Subject::Resource(key)) => state.app(key.id),
+            Some(_) | None => None,
+        };
+    state.routes_of(original.map_or(&app.spec.site, |original| &original.spec.site))
 }
 
 fn card(state: &State, app: AppRecord<'_>, instance: &Instance) -> Option<InstanceCard> {

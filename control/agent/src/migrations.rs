@@ -27,7 +27,7 @@ impl<'a> Round<'a> {
     pub(crate) fn migrations(&mut self) {
         let (state, world) = (self.state, self.world);
         let known = state.nodes.get(&self.me).and_then(|node| node.processor.as_deref());
-        if let Some(processor) = self.processor().filter(|it| Some(it) != known)
+        if let Some(processor) = self.processor().filter(|processor| Some(processor) != known)
             && state.level >= Level::THIRD
         {
             self.queue_report(Report::Processor(processor));
@@ -178,8 +178,9 @@ impl<'a> Round<'a> {
     /// Computes a guest's CPU model from this node's observed processor. Used while the state does not have
     /// that information yet, for example after an update of QEMU.
     fn unreported_cpu(&self, own: &Processor) -> GuestCpu {
-        let others = self.state.nodes.values().filter(|it| it.id != self.me && it.profile.compute.runs_vms());
-        let others = others.filter_map(|it| it.processor.as_deref());
+        let others =
+            self.state.nodes.values().filter(|node| node.id != self.me && node.profile.compute.runs_vms());
+        let others = others.filter_map(|node| node.processor.as_deref());
         if own.machine.is_some() { own.common(others) } else { own.host() }
     }
 

@@ -63,7 +63,9 @@ pub fn is_same(a: &State, b: &State) -> bool {
 /// The names for which the router has certificates from the city's CA.
 pub fn certified_names(state: &State) -> Vec<String> {
     let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
-    let lacks_one = |host: &&String| state.certificate_of(host).is_none_or(|(_, it)| it.issued.is_none());
+    let lacks_one = |host: &&String| {
+        state.certificate_of(host).is_none_or(|(_, certificate)| certificate.issued.is_none())
+    };
     let wildcard = format!("*.{}", state.app_settings().domain);
     std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
 }
@@ -120,17 +122,18 @@ impl Builder<'_> {
         if feasibility::ban_of_app(state, id, self.node).is_some() {
             return;
         }
-        let live = app.status.live.and_then(|live| app.status.releases.get(&live)).map(|it| &it.template);
-        let program = live.map(|it| &it.program);
+        let live =
+            app.status.live.and_then(|live| app.status.releases.get(&live)).map(|release| &release.template);
+        let program = live.map(|template| &template.program);
         if program.is_some_and(|program| program.health.kind == HealthKind::Process) {
             return;
         }
         self.site(app.resource, &app.spec.site);
         let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
             let instance = app.status.instances.get(&epoch);
-            let release = instance.and_then(|it| app.status.releases.get(&it.release));
-            let has_front = instance.is_some_and(|it| it.is_guarded)
-                || release.is_some_and(|it| it.template.persistence.is_some());
+            let release = instance.and_then(|instance| app.status.releases.get(&instance.release));
+            let has_front = instance.is_some_and(|instance| instance.is_guarded)
+                || release.is_some_and(|release| release.template.persistence.is_some());
             let port = if has_front { FRONT_PORT } else { PORT };
             let (namespace, address) =
                 (InstanceKey { app: id, epoch }.namespace(), (Ipv4Addr::LOCALHOST, port).into());
@@ -158,7 +161,7 @@ impl Builder<'_> {
             is_sticky: true,
             has_inner_tls: program.is_some_and(|program| program.has_inner_tls),
             holds_requests: app.spec.power == Power::Running
-                && live.is_some_and(|it| it.persistence.is_some()),
+                && live.is_some_and(|template| template.persistence.is_some()),
             project: app.resource.project,
             code: app.status.live.and_then(|live| app.status.releases.get(&live)?.code),
             ..Pool::default()
@@ -327,13 +330,13 @@ impl Builder<'_> {
         for (_, certificate) in self.state.each::<Certificate>() {
             self.routing
                 .certificates
-                .extend(certificate.issued.as_ref().map(|it| of(certificate.host.clone(), it)));
+                .extend(certificate.issued.as_ref().map(|issued| of(certificate.host.clone(), issued)));
             self.routing.challenges.extend(certificate.challenge.clone());
         }
         let settings = self.state.app_settings();
-        self.routing
-            .certificates
-            .extend(settings.wildcard.as_ref().map(|it| of(format!("*.{}", settings.domain), it)));
+        self.routing.certificates.extend(
+            settings.wildcard.as_ref().map(|wildcard| of(format!("*.{}", settings.domain), wildcard)),
+        );
     }
 }
 

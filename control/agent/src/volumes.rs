@@ -60,7 +60,7 @@ impl Round<'_> {
         if let Some(file) = file.as_mut().filter(|_| self.state.level < Level::FOURTH) {
             (file.storage.converted_percent, file.storage.is_unsettled) = (0, false);
         }
-        if let Some(storage) = file.map(|file| file.storage).filter(|it| *it != replica.storage)
+        if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)
             && storage.format.is_some()
             && self.state.level >= Level::THIRD
         {
@@ -78,7 +78,7 @@ impl Round<'_> {
             None => None,
             Some(image) => {
                 let known = self.state.compute.images.get(&image);
-                let Some(known) = known.filter(|it| it.pending.is_none()) else { return };
+                let Some(known) = known.filter(|image| image.pending.is_none()) else { return };
                 // An existing replica does not need its base image to be fetched again.
                 if fact.is_none_or(|fact| fact.defect.is_some()) && !self.world.images.contains(&image) {
                     self.images_needed.insert(image);
@@ -179,7 +179,9 @@ impl Round<'_> {
 
     /// What a VM has to wait for before it can use its volumes.
     pub(crate) fn unready_volume(&self, vm: VmId) -> Option<String> {
-        if let Some((volume, _)) = self.state.volumes_of(vm).find(|(it, _)| self.state.is_reverting(it.id)) {
+        if let Some((volume, _)) =
+            self.state.volumes_of(vm).find(|(resource, _)| self.state.is_reverting(resource.id))
+        {
             return Some(format!("waits for volume {}, whose data is being written", volume.name));
         }
         let is_ready = |id: ResourceId, size_mib: u64| {

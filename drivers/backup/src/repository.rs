@@ -304,7 +304,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         let mut consistencies =
             [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
                 .into_iter();
-        let consistency = consistencies.find(|it| has(consistency_tag(*it)))?;
+        let consistency = consistencies.find(|consistency| has(consistency_tag(*consistency)))?;
         Some(BackupSet { vm: tag("vm:")?.parse().ok()?, consistency, disks: tag("disks:")?.parse().ok()? })
     };
     let saved = SavedVolume {

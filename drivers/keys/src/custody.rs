@@ -161,7 +161,7 @@ impl Custody {
     ) -> Result<Secret, Error> {
         let me = city.me();
         let mut shares: BTreeMap<NodeId, Secret> =
-            self.share(me, dealing).map(|it| (me, it)).into_iter().collect();
+            self.share(me, dealing).map(|share| (me, share)).into_iter().collect();
         // Also query members without a share, because one may have been unlocked with the recovery code.
         let is_small = members.len() <= 2 * HOLDERS_MAX;
         let is_asked = |node: &NodeId| *node != me && (is_small || dealing.holders.contains_key(node));
@@ -190,7 +190,8 @@ impl Custody {
     fn fill_keyring(&self, keys: &Arc<CityKeys>) {
         let secrets = self.secrets();
         // Ignore `keys` if they are older than the secrets in memory, because they may lack a key rotation.
-        if keys.dealing.as_ref().map(|it| &it.generation) < secrets.by_generation.keys().next_back() {
+        if keys.dealing.as_ref().map(|dealing| &dealing.generation) < secrets.by_generation.keys().next_back()
+        {
             return;
         }
         let opened = keys.projects.iter().filter_map(|(project, key)| {
@@ -198,8 +199,8 @@ impl Custody {
             Some((*project, Zeroizing::new(secret.open(&key.wrapped.0, &purpose_of_project(*project))?.0)))
         });
         let rotations = keys.rotations.keys();
-        let rotations =
-            rotations.filter_map(|it| Some((*it, Zeroizing::new(secrets.by_generation.get(it)?.0))));
+        let rotations = rotations
+            .filter_map(|rotation| Some((*rotation, Zeroizing::new(secrets.by_generation.get(rotation)?.0))));
         self.keyring.fill(keys.clone(), opened.collect(), rotations.collect());
     }
 
@@ -267,7 +268,7 @@ impl Dealer {
             custody.shares.erase_before(dealing)?;
         }
         let generation = view.keys.dealing.as_ref().map_or(0, |dealing| dealing.generation);
-        self.attempts.retain(|it| it.plan.generation > generation);
+        self.attempts.retain(|attempt| attempt.plan.generation > generation);
         let is_due = |plan: &Plan| match &view.keys.dealing {
             None => view.is_leader,
             Some(dealing) => {
@@ -280,7 +281,8 @@ impl Dealer {
         // retry uses a new secret, because the share may have been stored after all.
         let (mut usable, mut outcome) = (view.clone(), Ok(()));
         while let Some(plan) = Plan::of(&usable).filter(is_due) {
-            let index = self.attempts.iter().position(|it| it.plan == plan).unwrap_or(self.attempts.len());
+            let index =
+                self.attempts.iter().position(|attempt| attempt.plan == plan).unwrap_or(self.attempts.len());
             if index == self.attempts.len() {
                 self.attempts.push(Attempt::new(plan, &view.keys, &known)?);
             }

@@ -56,7 +56,9 @@ impl Shares {
     pub(crate) fn erase_before(&self, dealing: &Dealing) -> io::Result<()> {
         let current = self.path(dealing.generation, dealing.check);
         let generation = |path: &Path| path.file_name()?.to_str()?.split_once('-')?.0.parse::<u64>().ok();
-        self.erase(|path| path != current && generation(path).is_some_and(|it| it <= dealing.generation))
+        self.erase(|path| {
+            path != current && generation(path).is_some_and(|generation| generation <= dealing.generation)
+        })
     }
 
     /// Overwrites and deletes the obsolete shares. An SSD may keep the old block anyway.

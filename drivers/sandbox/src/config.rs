@@ -84,7 +84,8 @@ fn bind(from: &Path, to: &str) -> Vec<Value> {
 fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let tree = &sandbox.root.tree;
     // Keep `noexec` if it is set, because Debian mounts /run with it and a user namespace cannot drop it.
-    let is_noexec = statvfs(&sandbox.data).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::NOEXEC));
+    let is_noexec =
+        statvfs(&sandbox.data).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::NOEXEC));
     let mut mounts = kernel_mounts(sandbox.memory_mib);
     mounts.extend([
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
@@ -148,15 +149,17 @@ pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
 pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind], writable: &[Bind]) -> io::Result<Value> {
     let Sandbox { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
     let mut mounts = mounts(sandbox);
-    mounts.extend(binds.iter().flat_map(|it| bind(&it.from, &it.to)));
-    mounts.extend(writable.iter().map(|it| mount(&it.to, "bind", &it.from.to_string_lossy(), &WRITABLE)));
+    mounts.extend(binds.iter().flat_map(|bound| bind(&bound.from, &bound.to)));
+    mounts.extend(
+        writable.iter().map(|bound| mount(&bound.to, "bind", &bound.from.to_string_lossy(), &WRITABLE)),
+    );
     common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts)
 }
 
 pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     let Custom { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
     let mut mounts = kernel_mounts(memory_mib);
-    mounts.extend(sandbox.binds.iter().flat_map(|it| bind(&it.from, &it.to)));
+    mounts.extend(sandbox.binds.iter().flat_map(|bound| bind(&bound.from, &bound.to)));
     let mut config = common(&Common { name, first_id, memory_mib, vcpus }, &sandbox.root, &mounts)?;
     config["root"]["readonly"] = false.into();
     config["hostname"] = json!(sandbox.hostname);

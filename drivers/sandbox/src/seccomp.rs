@@ -67,7 +67,7 @@ pub(crate) fn filter() -> io::Result<Value> {
     let List { syscalls } = serde_json::from_slice(&text)?;
     let (name, architectures) = architecture();
     let applies = |rule: &Rule| {
-        let here = rule.includes.arches.is_empty() || rule.includes.arches.iter().any(|it| it == name);
+        let here = rule.includes.arches.is_empty() || rule.includes.arches.iter().any(|arch| arch == name);
         rule.includes.caps.is_empty() && here
     };
     let is_listed = |name: &String| !NOT_KNOWN.contains(&name.as_str()) && !REFUSED.contains(&name.as_str());

@@ -10,7 +10,7 @@ use crate::{client::locks::wire::Results, rpc, server::portal};
 pub async fn nfs(bytes: &[u8]) -> bool {
     drop(rpc::receive(bytes, &Default::default(), &tokio::sync::watch::Sender::new(HashSet::new())).await);
     let mut results = Results::new(bytes.to_vec());
-    let _ = (results.change(), results.of_file().map(|it| (it.state_id(), it.conflict())));
+    let _ = (results.change(), results.of_file().map(|result| (result.state_id(), result.conflict())));
 
     let accepted = [
         rpc_msg::unpack(&mut &*bytes).is_ok(),

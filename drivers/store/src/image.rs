@@ -120,7 +120,7 @@ impl VerifiedImage {
         for part in split(blocks, PAGE_BLOCKS) {
             let page = self.page(part.start / PAGE_BLOCKS).await.ok();
             let entry =
-                |block: u64| page.as_ref().map_or(Entry::LOST, |it| it[(block % PAGE_BLOCKS) as usize]);
+                |block: u64| page.as_ref().map_or(Entry::LOST, |page| page[(block % PAGE_BLOCKS) as usize]);
             entries.extend(part.map(entry));
         }
         entries
@@ -172,7 +172,7 @@ impl Disk for VerifiedImage {
             // Report a hole only if the checksums also expect zeros. A hole in place of data is damage, which a read must find.
             self.data.is_hole(bytes).await
                 && (!self.has_checksums()
-                    || self.expected(blocks).await.iter().all(|it| *it == Entry::UNWRITTEN))
+                    || self.expected(blocks).await.iter().all(|entry| *entry == Entry::UNWRITTEN))
         })
     }
 }

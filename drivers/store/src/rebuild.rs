@@ -46,11 +46,12 @@ impl<'a> Remains<'a> {
     pub fn is_encrypted_with(&self, cipher: &Cipher) -> Option<bool> {
         let (mut block, mut has_data) = ([0; BLOCK], false);
         let fingerprint = cipher.fingerprint().to_le_bytes();
-        if self.file.read_exact_at(&mut block, 0).is_ok() && block.chunks(8).any(|it| it == fingerprint) {
+        if self.file.read_exact_at(&mut block, 0).is_ok() && block.chunks(8).any(|chunk| chunk == fingerprint)
+        {
             return Some(true);
         }
         let pages: io::Result<Vec<_>> =
-            (0..self.shape.table_pages()).map(|it| table_page(self.file, it)).collect();
+            (0..self.shape.table_pages()).map(|page| table_page(self.file, page)).collect();
         let regions = (0..self.shape.regions()).zip(pages.ok()?.concat());
         for (region, _) in regions.filter(|(_, summary)| *summary != Some(Summary::EMPTY)) {
             let (mut entries, count) =

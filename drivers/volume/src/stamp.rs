@@ -232,7 +232,9 @@ impl ReplicaFiles {
 
     /// Links the node's copy of the image in place of a missing or truncated one, if that copy is intact.
     pub(crate) fn repair_base(&self, image: &Path) -> io::Result<()> {
-        if !self.has_intact_base()? && found(fs::metadata(image))?.map(|it| it.len()) == self.base_length()? {
+        if !self.has_intact_base()?
+            && found(fs::metadata(image))?.map(|metadata| metadata.len()) == self.base_length()?
+        {
             link_base(image, &self.dir.join(BASE))?;
         }
         Ok(())
@@ -252,7 +254,8 @@ impl ReplicaFiles {
         let pid = self.running.join("copy.pid");
         let is_overwritten =
             tripwire::is_triggered(&pid) || process::find(&pid).is_some() && !self.has_intact_base()?;
-        if is_overwritten && let Some(stamp) = read_stamp(&self.stamp_path())?.filter(|it| !it.is_overwritten)
+        if is_overwritten
+            && let Some(stamp) = read_stamp(&self.stamp_path())?.filter(|stamp| !stamp.is_overwritten)
         {
             overwrite(&self.stamp_path(), &Stamp { is_overwritten, ..stamp })?;
         }
@@ -314,7 +317,8 @@ impl ReplicaFiles {
         // The stamp may only look modified: a power cut can leave its new change time with its old contents.
         // A real restore would also have changed the snapshot file.
         let inode = fs::metadata(file_in(&self.dir))?.ino();
-        let stamp = read_stamp(&self.stamp_path())?.filter(|it| !it.is_doubtful && it.inode == inode);
+        let stamp =
+            read_stamp(&self.stamp_path())?.filter(|stamp| !stamp.is_doubtful && stamp.inode == inode);
         let both = stamp.zip(found(fs::metadata(snapshots))?);
         Ok(both.is_some_and(|(stamp, file)| changed_at(&file) <= stamp.written_at + FILE_LAG_MAX))
     }

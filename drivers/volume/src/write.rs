@@ -126,7 +126,7 @@ impl VolumeWriter {
             // Probe for the cause, because a head keeps retrying a write to a full disk without answering it.
             if error.kind() == io::ErrorKind::TimedOut {
                 let fault = orders::probe(&self.head_socket).await.err();
-                error = fault.filter(|it| it.kind() == io::ErrorKind::StorageFull).unwrap_or(error);
+                error = fault.filter(|error| error.kind() == io::ErrorKind::StorageFull).unwrap_or(error);
             }
             let why = match error.kind() {
                 io::ErrorKind::StorageFull => {

@@ -21,7 +21,7 @@ fn service(address: Ipv4Addr, port: u16, outside: BTreeSet<IpRange>) -> Service 
 
 /// Returns the network service of a private load balancer that has its own address instead of a virtual IP (VIP) port.
 pub(super) fn at_own_address(resource: &Resource) -> Option<Service> {
-    let balancer = LoadBalancer::of(&resource.spec).filter(|it| it.vip_port().is_none())?;
+    let balancer = LoadBalancer::of(&resource.spec).filter(|balancer| balancer.vip_port().is_none())?;
     Some(service(balancer.private_address()?.1, balancer.private_port()?, BTreeSet::new()))
 }
 
@@ -30,11 +30,13 @@ impl Builder<'_> {
     /// has a duty for the port's floating IP, also forwards exactly the balancers' TCP ports from that address.
     pub(super) fn listeners(&mut self, id: ResourceId, port: &Port) -> Vec<Service> {
         let state = self.state;
-        let numbers: Vec<u16> = state.balancers_at(id).filter_map(|(_, it)| it.private_port()).collect();
+        let numbers: Vec<u16> =
+            state.balancers_at(id).filter_map(|(_, balancer)| balancer.private_port()).collect();
         let address = ipv4(&port.addresses).filter(|_| !numbers.is_empty() && !state.is_port_disabled(port));
         let Some(to) = address else { return Vec::new() };
-        let is_routed =
-            state.subnets_of(port.network).any(|it| it.range.contains(to.into()) && state.is_routed(it));
+        let is_routed = state
+            .subnets_of(port.network)
+            .any(|subnet| subnet.range.contains(to.into()) && state.is_routed(subnet));
         let mut outside = BTreeSet::new();
         if is_routed
             && let Some(floating) = self.floating(id, port)

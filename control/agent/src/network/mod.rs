@@ -60,7 +60,7 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
                 .tenancy
                 .projects
                 .get(&domain.project)
-                .map(|it| it.egress.clone())
+                .map(|project| project.egress.clone())
                 .unwrap_or_default(),
             connections_max: CONNECTIONS_MAX,
         });
@@ -85,7 +85,10 @@ pub(crate) fn router_of(state: &State, network: ResourceId) -> Option<NetNumber>
 /// port on this node or receive external traffic through it, and all others on the same routers.
 pub fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
     let domains = domains_here(state, me);
-    domains.values().flat_map(|it| it.networks.iter().map(|network| (*network, it.number))).collect()
+    domains
+        .values()
+        .flat_map(|domain| domain.networks.iter().map(|network| (*network, domain.number)))
+        .collect()
 }
 
 fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
@@ -109,7 +112,10 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let guests = guests.chain(vips.filter_map(|port| Some(state.spec_of::<Port>(port)?.network)));
     let here: BTreeSet<ResourceId> =
         guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
-    here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
+    here.into_iter()
+        .filter_map(|network| Domain::around(state, network))
+        .map(|domain| (domain.number, domain))
+        .collect()
 }
 
 /// A set of networks joined by a router, or a single network without one.
@@ -187,8 +193,9 @@ impl Builder<'_> {
     /// precedence over routes.
     fn add_inner_ranges(&mut self, domain: &Domain) {
         let (state, networks) = (self.state, &domain.networks);
-        let is_connected =
-            |range| networks.iter().flat_map(|id| state.subnets_of(*id)).any(|it| it.range.covers(range));
+        let is_connected = |range| {
+            networks.iter().flat_map(|id| state.subnets_of(*id)).any(|subnet| subnet.range.covers(range))
+        };
         let is_inner =
             |range: &IpRange| !is_connected(*range) && state.outside_reason(networks, *range).is_none();
         let router = networks.first().and_then(|network| state.router_of(*network));
@@ -251,9 +258,9 @@ impl Builder<'_> {
     fn delivered(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
         let state = self.state;
         let address =
-            range.single().filter(|at| state.subnets_of(network).any(|it| it.range.contains(*at)))?;
+            range.single().filter(|at| state.subnets_of(network).any(|subnet| subnet.range.contains(*at)))?;
         let is_reserved_only = |key: &ResourceKey| {
-            let port = state.resources.get(key).and_then(|it| Port::of(&it.spec));
+            let port = state.resources.get(key).and_then(|resource| Port::of(&resource.spec));
             port.is_some_and(|port| port.vm.is_none())
                 && !state.derived.instance_ports.contains_key(&key.id)
                 && state.router_at(key.id).is_none()
@@ -293,9 +300,9 @@ impl Builder<'_> {
 
     fn forwarded(&self, floating: &FloatingIp) -> Option<Floating> {
         let uplink = self.uplinks.iter().position(|network| *network == floating.external)?;
-        let forwards = floating.forwards.iter().filter_map(|it| {
-            let to = ipv4(&self.state.spec_of::<Port>(it.port)?.addresses)?;
-            Some(Forward { protocol: it.protocol, port: it.number, to, to_port: it.to_number })
+        let forwards = floating.forwards.iter().filter_map(|forward| {
+            let to = ipv4(&self.state.spec_of::<Port>(forward.port)?.addresses)?;
+            Some(Forward { protocol: forward.protocol, port: forward.number, to, to_port: forward.to_number })
         });
         Some(Floating { address: floating.address?, uplink, leads_to: LeadsTo::Forwards(forwards.collect()) })
     }
@@ -303,13 +310,15 @@ impl Builder<'_> {
     fn segment(&mut self, network: ResourceId) -> Segment {
         let state = self.state;
         let subnets = state.subnets_of(network);
-        let subnets = subnets.filter_map(|it| {
-            let (is_routed, options) = (state.is_routed(it), it.options.clone());
-            Some(Subnet { range: it.range, gateway: it.gateway?, is_routed, options })
+        let subnets = subnets.filter_map(|subnet| {
+            let (is_routed, options) = (state.is_routed(subnet), subnet.options.clone());
+            Some(Subnet { range: subnet.range, gateway: subnet.gateway?, is_routed, options })
         });
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
         let key = ResourceKey { kind: Kind::Network, id: network };
-        for (resource, database) in state.users_of(key).filter_map(|it| Some((it, Database::of(&it.spec)?))) {
+        for (resource, database) in
+            state.users_of(key).filter_map(|user| Some((user, Database::of(&user.spec)?)))
+        {
             segment.services.extend(self.services(resource.id, database));
             if let Ok(name) = Name::new(format!("{}.db", resource.name)) {
                 self.router
@@ -317,7 +326,8 @@ impl Builder<'_> {
                     .push(DnsName { name, addresses: database.addresses.iter().copied().collect() });
             }
         }
-        for (resource, volume) in state.users_of(key).filter_map(|it| Some((it, Volume::of(&it.spec)?))) {
+        for (resource, volume) in state.users_of(key).filter_map(|user| Some((user, Volume::of(&user.spec)?)))
+        {
             let Some(address) = volume.share.and_then(Share::open_address).map(IpAddr::V4) else {
                 continue;
             };
@@ -452,5 +462,5 @@ pub fn is_same(a: &State, b: &State) -> bool {
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
         && a.public_vip_ports()
             .all(|port| a.nodes.keys().all(|node| a.duty(port, *node) == b.duty(port, *node)))
-        && a.each::<IscsiExport>().all(|(_, it)| a.server_of(it.volume) == b.server_of(it.volume))
+        && a.each::<IscsiExport>().all(|(_, export)| a.server_of(export.volume) == b.server_of(export.volume))
 }

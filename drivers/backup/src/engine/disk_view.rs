@@ -129,14 +129,14 @@ struct Server {
 
 impl Server {
     fn inode_of(&mut self, name: &str) -> Option<u64> {
-        let numbers = name.split('-').map(|it| it.parse().ok()).collect::<Option<Vec<u64>>>()?;
+        let numbers = name.split('-').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
         let [disk, offset, length] = numbers[..] else { return None };
         let file = Extent { disk: disk as usize, offset, length };
         let fits = offset.checked_add(length)? <= *self.sizes.get(file.disk)?;
         if fits && self.files.len() < FILES_MAX && !self.files.contains(&file) {
             self.files.push(file);
         }
-        Some(self.files.iter().position(|it| *it == file)? as u64 + FIRST_FILE)
+        Some(self.files.iter().position(|known| *known == file)? as u64 + FIRST_FILE)
     }
 
     fn file(&self, inode: u64) -> Option<Extent> {
@@ -212,7 +212,7 @@ impl Filesystem for Server {
         reply: ReplyWrite,
     ) {
         let length = data.len() as u64;
-        if let Some(extent) = self.extent(inode, offset, length).filter(|it| it.length == length) {
+        if let Some(extent) = self.extent(inode, offset, length).filter(|extent| extent.length == length) {
             let _ = self.requests.blocking_send(Transfer::Write(extent, data.to_vec(), reply));
         }
     }

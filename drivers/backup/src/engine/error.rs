@@ -220,5 +220,5 @@ pub(super) fn lost_pack(messages: &str) -> Option<String> {
 pub(super) fn detail(message: &str) -> String {
     let json: serde_json::Value = serde_json::from_str(message).unwrap_or_default();
     let line = json["message"].as_str().unwrap_or(message).trim().lines().next().unwrap_or_default();
-    line.trim_start_matches("Fatal: ").chars().filter(|it| !it.is_control()).take(DETAIL_CHARS_MAX).collect()
+    line.trim_start_matches("Fatal: ").chars().filter(|c| !c.is_control()).take(DETAIL_CHARS_MAX).collect()
 }

@@ -77,9 +77,10 @@ pub(super) async fn ensure_mounted(folder: &str) -> Result<()> {
     // Ignore the error, because findmnt fails on an empty fstab.
     let configured = mounts("/", &["--fstab"]).await.unwrap_or_default();
     let mounted = mounts("/", &[]).await?;
-    let is_mounted =
-        |point: &Path| mounted.iter().any(|it| Path::new(&it.target) == point && it.fstype != "autofs");
-    let mut points = configured.into_iter().map(|it| it.target);
+    let is_mounted = |point: &Path| {
+        mounted.iter().any(|mount| Path::new(&mount.target) == point && mount.fstype != "autofs")
+    };
+    let mut points = configured.into_iter().map(|mount| mount.target);
     match points.find(|point| Path::new(folder).starts_with(point) && !is_mounted(Path::new(point))) {
         Some(point) => Err(Error::NotMounted(point)),
         None => Ok(()),

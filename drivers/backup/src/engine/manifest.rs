@@ -88,12 +88,12 @@ impl VolumeMap {
     }
 
     pub fn segments_in(&self, indexes: Range<u64>) -> &[Part] {
-        let rest = &self.segments[self.segments.partition_point(|it| it.index < indexes.start)..];
-        &rest[..rest.partition_point(|it| it.index < indexes.end)]
+        let rest = &self.segments[self.segments.partition_point(|segment| segment.index < indexes.start)..];
+        &rest[..rest.partition_point(|segment| segment.index < indexes.end)]
     }
 
     pub(super) fn segment(&self, index: u64) -> Option<Part> {
-        self.segments.binary_search_by_key(&index, |it| it.index).ok().map(|at| self.segments[at])
+        self.segments.binary_search_by_key(&index, |segment| segment.index).ok().map(|at| self.segments[at])
     }
 
     /// Size of a segment. The last one of a volume may be short.
@@ -103,7 +103,7 @@ impl VolumeMap {
 
     /// The size without the holes.
     pub fn data_bytes(&self) -> u64 {
-        self.segments.iter().map(|it| self.segment_bytes(it.index)).sum()
+        self.segments.iter().map(|segment| self.segment_bytes(segment.index)).sum()
     }
 }
 

@@ -262,7 +262,7 @@ impl Repository {
 /// Finds a warning about a file that restic could not load or remove. It exits with 0 in that case.
 pub(super) fn skipped_file(exit: &Exit) -> Option<String> {
     let is_warning = |line: &&str| {
-        ["Ignoring ", "could not load", "unable to remove"].iter().any(|it| line.starts_with(it))
+        ["Ignoring ", "could not load", "unable to remove"].iter().any(|prefix| line.starts_with(prefix))
     };
     exit.messages.lines().find(is_warning).map(detail)
 }

@@ -146,15 +146,18 @@ impl Repository {
             return Ok((id, data_added));
         }
         let listed = self.snapshots().await?.snapshots;
-        Ok((only_match(listed.into_iter().map(|it| it.id), &snapshot_id).ok_or_else(unknown)?, data_added))
+        Ok((
+            only_match(listed.into_iter().map(|snapshot| snapshot.id), &snapshot_id).ok_or_else(unknown)?,
+            data_added,
+        ))
     }
 
     /// Expands a short snapshot id from the file names in restic's cache, which avoids running restic.
     fn cached_snapshot(&self, prefix: &str) -> Option<Digest> {
         let (cache, shard) = (self.cache(), prefix.get(..2)?);
         let shards =
-            file::names(&cache).ok()?.into_iter().map(|it| cache.join(it).join("snapshots").join(shard));
-        only_match(shards.flat_map(|it| file::parsed_names::<Digest>(&it).unwrap_or_default()), prefix)
+            file::names(&cache).ok()?.into_iter().map(|name| cache.join(name).join("snapshots").join(shard));
+        only_match(shards.flat_map(|shard| file::parsed_names::<Digest>(&shard).unwrap_or_default()), prefix)
     }
 
     /// Returns the segment map of an earlier backup of the volume: the last map that this server saved, which

@@ -54,8 +54,8 @@ impl Sftp {
     ) -> Result<Self> {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("./{path}") };
         check_host(host)?;
-        check("user", user, |it| it.is_alphanumeric() || "._-+@\\ ".contains(it))?;
-        check("path", &path, |it| !it.is_control() && !"\"\\".contains(it))?;
+        check("user", user, |c| c.is_alphanumeric() || "._-+@\\ ".contains(c))?;
+        check("path", &path, |c| !c.is_control() && !"\"\\".contains(c))?;
         if host_keys.is_empty() || host_keys.iter().any(|key| fingerprint(key).is_none()) {
             return Err(Error::Invalid("an SFTP target needs pinned host keys, each as TYPE BASE64".into()));
         }
@@ -75,7 +75,7 @@ impl Sftp {
             }
         };
         let tunnel = tunnel_to(host, port)?;
-        let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |it| ("127.0.0.1", it.port));
+        let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |tunnel| ("127.0.0.1", tunnel.port));
         let config = MemoryFile::new(&format!(
             "HostName {address}\nPort {tcp_port}\nUser \"{}\"\nUserKnownHostsFile {}\n\
              PreferredAuthentications {methods}\nIdentityFile {identity}\n{OPTIONS}",
@@ -114,7 +114,7 @@ impl Sftp {
     /// Returns `None` if the host does not report its free space.
     pub(super) async fn free_bytes(&self) -> Option<u64> {
         let table = self.run("df").await.ok()?;
-        let mut kib = table.lines().next_back()?.split_whitespace().map(|it| it.parse::<u64>().ok());
+        let mut kib = table.lines().next_back()?.split_whitespace().map(|word| word.parse::<u64>().ok());
         let (size, available) = (kib.next()??, kib.nth(1)??);
         (size > 0).then_some(available.saturating_mul(1024))
     }
@@ -123,7 +123,7 @@ impl Sftp {
 /// Opens a loopback port that leads to the host through the outbound proxy. Returns `None` if the host is reached directly.
 fn tunnel_to(host: &str, port: u16) -> std::io::Result<Option<Loopback>> {
     outbound::proxy()
-        .filter(|it| it.serves(host))
+        .filter(|proxy| proxy.serves(host))
         .map(|proxy| Loopback::tunnel(proxy, host, port))
         .transpose()
 }
@@ -136,14 +136,14 @@ fn check(what: &str, text: &str, is_allowed: fn(char) -> bool) -> Result<()> {
 }
 
 fn check_host(host: &str) -> Result<()> {
-    check("host", host, |it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+    check("host", host, |c| c.is_ascii_alphanumeric() || ".-_:".contains(c))
 }
 
 /// The keys that a host presents, each as `TYPE BASE64`. Nothing authenticates them: show the user their [`fingerprint`].
 pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     check_host(host)?;
     let tunnel = tunnel_to(host, port)?;
-    let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |it| ("127.0.0.1", it.port));
+    let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |tunnel| ("127.0.0.1", tunnel.port));
     let mut scan = Command::new("ssh-keyscan");
     scan.args(["-T", "20", "-p", &tcp_port.to_string(), "-t", "ed25519,ecdsa,rsa", "--", address]);
     let output = program::output(scan.kill_on_drop(true), SCAN_LIMIT).await;
@@ -164,7 +164,7 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
 /// The fingerprint of `TYPE BASE64`, as `ssh-keygen -l` prints it. None if the text is not a key.
 pub fn fingerprint(host_key: &str) -> Option<String> {
     let (kind, encoded) = host_key.split_once(' ')?;
-    check("key type", kind, |it| it.is_ascii_alphanumeric() || "-@.".contains(it)).ok()?;
+    check("key type", kind, |c| c.is_ascii_alphanumeric() || "-@.".contains(c)).ok()?;
     let key = BASE64.decode(encoded.as_bytes()).ok()?;
     Some(format!("SHA256:{}", BASE64_NOPAD.encode(&Sha256::digest(key))))
 }

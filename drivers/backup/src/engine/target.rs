@@ -167,8 +167,11 @@ impl Target {
     pub async fn remove_sealed(&self, label: &str) -> Result<()> {
         let recovery = self.recovery();
         let snapshots = recovery.snapshots().await?.all()?;
-        let ids: Vec<Digest> =
-            snapshots.iter().filter(|it| it.tag("label") == Some(label)).map(|it| it.id).collect();
+        let ids: Vec<Digest> = snapshots
+            .iter()
+            .filter(|snapshot| snapshot.tag("label") == Some(label))
+            .map(|snapshot| snapshot.id)
+            .collect();
         recovery.forget(&ids).await
     }
 }

@@ -189,7 +189,7 @@ impl Tree {
                 let first_from = move |gib: u64| {
                     map.segments_in(gib * SEGMENTS_PER_GIB..u64::MAX)
                         .first()
-                        .map(|it| it.index / SEGMENTS_PER_GIB)
+                        .map(|segment| segment.index / SEGMENTS_PER_GIB)
                 };
                 let gibs = iter::successors(first_from(0), move |gib| first_from(gib + 1));
                 Box::new(gibs.skip(skipped).map(move |gib| (gib_name(gib), Entry::Gib(at, gib))))
@@ -200,7 +200,7 @@ impl Tree {
                     segments
                         .iter()
                         .skip(skipped)
-                        .map(move |it| (it.to_string(), Entry::Segment(at, it.index))),
+                        .map(move |segment| (segment.to_string(), Entry::Segment(at, segment.index))),
                 )
             }
             (Node::File { .. }, _) | (_, Entry::Segment(..)) => Box::new(iter::empty()),

@@ -38,13 +38,13 @@ pub fn unpack(
     for entry in archive.entries()?.raw(true) {
         let mut entry = entry.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        if let Some(to) = name.strip_prefix("as-of-").and_then(|it| it.parse().ok()).map(Timestamp) {
-            limit = Some(limit.map_or(to, |it| it.min(to)));
+        if let Some(to) = name.strip_prefix("as-of-").and_then(|time| time.parse().ok()).map(Timestamp) {
+            limit = Some(limit.map_or(to, |limit| limit.min(to)));
             continue;
         }
         let file = RepositoryFile::parse(&name);
         let file =
-            file.filter(|it| it.repository.project().is_none() && entry.header().entry_type().is_file());
+            file.filter(|file| file.repository.project().is_none() && entry.header().entry_type().is_file());
         let file = file.ok_or_else(|| invalid("contains an unexpected file"))?;
         if !repositories.contains(&file.repository) {
             repositories.push(file.repository);

@@ -331,7 +331,7 @@ impl<'a> HostedTarget<'a> {
     }
 
     fn make_dirs(&self, dir: &Path, used: &mut u64) -> io::Result<()> {
-        let missing: Vec<&Path> = dir.ancestors().take_while(|it| !it.exists()).collect();
+        let missing: Vec<&Path> = dir.ancestors().take_while(|ancestor| !ancestor.exists()).collect();
         for dir in missing.into_iter().rev() {
             DirBuilder::new().mode(0o700).create(dir)?;
             sync_dir(dir.parent().unwrap_or(dir))?;

@@ -27,8 +27,10 @@ impl Repository {
     /// The snapshot whose unchanged segments the backup `next` reuses; `None` if the entire volume must be read.
     pub async fn parent(&self, next: &SavedVolume) -> Result<Option<Digest>> {
         let mut all = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
-        all.retain(|it| it.image_name().is_none() && it.time.0 / REREAD_MS == next.at.0 / REREAD_MS);
-        Ok(all.iter().max_by_key(|it| it.time).and_then(|it| it.id.parse().ok()))
+        all.retain(|stored| {
+            stored.image_name().is_none() && stored.time.0 / REREAD_MS == next.at.0 / REREAD_MS
+        });
+        Ok(all.iter().max_by_key(|snapshot| snapshot.time).and_then(|snapshot| snapshot.id.parse().ok()))
     }
 
     /// Saves a tree with one volume, and reads it back. Returns the bytes that it has added.
@@ -65,7 +67,7 @@ impl Repository {
 
     async fn contents(self, engine: engine::Repository, saved: SavedVolume) -> Result<ByteStream> {
         let (snapshot, all) = (saved.id.to_string(), self.snapshots(None).await?);
-        if all.iter().any(|it| it.id == snapshot && it.image_name().is_some()) {
+        if all.iter().any(|stored| stored.id == snapshot && stored.image_name().is_some()) {
             return Ok(Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) }
                 .into_stream()
                 .boxed());

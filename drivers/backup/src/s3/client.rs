@@ -101,7 +101,9 @@ impl Bucket {
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let is_plain = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         if !is_plain
-            || format!("{bucket}/{prefix}").split_terminator('/').any(|it| matches!(it, "" | "." | ".."))
+            || format!("{bucket}/{prefix}")
+                .split_terminator('/')
+                .any(|segment| matches!(segment, "" | "." | ".."))
         {
             return Err(failed(format!("{bucket}/{prefix} is not a valid bucket and prefix")));
         }

@@ -61,7 +61,7 @@ impl Object {
     }
 
     pub(super) fn deleted_at(&self) -> Option<Timestamp> {
-        self.markers.iter().find(|it| it.is_latest).map(|it| it.last_modified)
+        self.markers.iter().find(|marker| marker.is_latest).map(|marker| marker.last_modified)
     }
 }
 
@@ -122,7 +122,7 @@ impl Pager {
             ];
             let next: Vec<_> = next
                 .into_iter()
-                .filter_map(|(name, value)| Some((name, value.filter(|it| !it.is_empty())?)))
+                .filter_map(|(name, value)| Some((name, value.filter(|value| !value.is_empty())?)))
                 .collect();
             if next.is_empty() || next == cursor {
                 return Err(failed("the S3 server truncated a listing without naming its next page"));

@@ -100,7 +100,7 @@ impl Bucket {
     /// city deleted itself. A rebuilt city must call [`Self::revive`] first.
     pub async fn remove_expired(&self, repository: RepositoryName, keep_s: u64) -> Result<u64> {
         let status = self.status().await?;
-        let default_s = status.default_retention.map_or(0, |it| it.seconds());
+        let default_s = status.default_retention.map_or(0, |retention| retention.seconds());
         let wait_s = default_s.max(keep_s.saturating_add(LOCK_EXTRA_S));
         let mut remaining = self.remove_deleted(repository, FileKind::Lock, status.now, default_s).await?;
         // Remove a file before those that it refers to, so that the history stays valid after an
@@ -140,7 +140,11 @@ impl Bucket {
                 // The deletion may have failed because a lock from an earlier, longer retention period still
                 // applies.
                 let lock = self.retention(object.file, version).await;
-                return if lock.is_ok_and(|it| it.retain_until_date >= now) { Ok(true) } else { Err(error) };
+                return if lock.is_ok_and(|lock| lock.retain_until_date >= now) {
+                    Ok(true)
+                } else {
+                    Err(error)
+                };
             }
         }
         Ok(false)

@@ -99,9 +99,9 @@ fn get(file: RepositoryFile, version: &Version) -> Request {
 }
 
 fn visible(object: &Object, to: Option<Timestamp>) -> Option<&Version> {
-    object
-        .original()
-        .filter(|it| object.file.kind != FileKind::Lock && to.is_none_or(|to| it.last_modified <= to))
+    object.original().filter(|original| {
+        object.file.kind != FileKind::Lock && to.is_none_or(|to| original.last_modified <= to)
+    })
 }
 
 struct History {
@@ -116,10 +116,10 @@ impl Storage for History {
         let objects = self.bucket.objects(&format!("{repository}/{}", kind.path()), Scope::AllVersions);
         let entries = objects.try_filter_map(move |object| {
             let name = object.file.name;
-            ready(Ok(visible(&object, to).map(|it| FileEntry {
+            ready(Ok(visible(&object, to).map(|version| FileEntry {
                 name,
-                size: it.size,
-                stored_at: it.last_modified,
+                size: version.size,
+                stored_at: version.last_modified,
             })))
         });
         entries.boxed()

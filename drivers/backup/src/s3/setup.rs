@@ -70,7 +70,7 @@ impl BucketStatus {
                  and object lock, or name a bucket that does not exist: it is then created with both",
             ));
         }
-        if self.default_retention.as_ref().is_some_and(|it| it.mode != COMPLIANCE) {
+        if self.default_retention.as_ref().is_some_and(|retention| retention.mode != COMPLIANCE) {
             return Err(failed(
                 "the bucket's default retention has the mode GOVERNANCE, which privileged users can bypass. Remove the default \
                  retention, or change its mode to COMPLIANCE",
@@ -97,7 +97,7 @@ impl Bucket {
         Ok(Some(BucketStatus {
             is_versioned: versioning.status == ENABLED,
             has_object_lock: lock.object_lock_enabled == ENABLED,
-            default_retention: lock.rule.default_retention.filter(|it| it.seconds() > 0),
+            default_retention: lock.rule.default_retention.filter(|retention| retention.seconds() > 0),
             now,
         }))
     }

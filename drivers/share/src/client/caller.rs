@@ -58,7 +58,7 @@ impl Caller {
 
     /// Whether the caller is in `flock`. The fuser crate does not distinguish `flock` from `fcntl` locks.
     pub fn is_in_flock(self) -> bool {
-        self.read("syscall").split(' ').next().and_then(|it| it.parse().ok()) == Some(libc::SYS_flock)
+        self.read("syscall").split(' ').next().and_then(|number| number.parse().ok()) == Some(libc::SYS_flock)
     }
 
     fn has_flag(self, flag: u64) -> bool {

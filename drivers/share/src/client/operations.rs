@@ -74,7 +74,7 @@ fn with_mode(mode: u32) -> sattr3 {
 /// server makes a name durable before its times, but it is indistinguishable from one created by another client. The
 /// verifier of an exclusive CREATE is lost in the same way.
 fn marked(mode: u32) -> (sattr3, nfstime3) {
-    let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs() as u32);
+    let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs() as u32);
     let mark = nfstime3 { seconds, nseconds: crate::random() % 1_000_000_000 };
     (sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..with_mode(mode) }, mark)
 }
@@ -255,9 +255,9 @@ impl Share {
         let arguments = nfs3::MKDIR3args { where_: self.place(name).await?, attributes };
         match call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)? {
             Some(_) => self.lookup(name).await,
-            None => {
-                Some(self.lookup(name).await?).filter(|it| it.attributes.atime == mark).ok_or(Errno::EXIST)
-            }
+            None => Some(self.lookup(name).await?)
+                .filter(|found| found.attributes.atime == mark)
+                .ok_or(Errno::EXIST),
         }
     }
 

@@ -60,7 +60,8 @@ impl Sizes {
 
 fn update(mount_point: &Path, inode: u64, mut current: Option<u64>) -> io::Result<()> {
     let file = open_inode(&File::open(mount_point)?, inode)?;
-    let size = |sync| statx(&file, "", AtFlags::EMPTY_PATH | sync, StatxFlags::SIZE).map(|it| it.stx_size);
+    let size =
+        |sync| statx(&file, "", AtFlags::EMPTY_PATH | sync, StatxFlags::SIZE).map(|stats| stats.stx_size);
     for _ in 0..ATTEMPTS_MAX {
         if current == Some(size(AtFlags::STATX_DONT_SYNC)?) {
             break;

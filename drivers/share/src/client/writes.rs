@@ -79,7 +79,11 @@ impl Share {
         let shared = self.inodes().open_file(inode).map(|file| file.buffer.clone()).unwrap_or_default();
         let mut buffer = shared.clone().lock_owned().await;
         let losses = self.locks.losses_at_request();
-        if buffer.pending.as_ref().is_some_and(|it| !it.is_continued_by(&write) || buffer.losses != losses) {
+        if buffer
+            .pending
+            .as_ref()
+            .is_some_and(|pending| !pending.is_continued_by(&write) || buffer.losses != losses)
+        {
             buffer = self.empty(inode, buffer).await;
         }
         buffer.errors.remove(&descriptor).map_or(Ok(()), Err)?;

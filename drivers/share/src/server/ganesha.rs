@@ -42,8 +42,11 @@ pub fn run(files: &Files) -> io::Result<()> {
     check_installed().map_err(|error| report(files, error))?;
     make_root(&root, files).map_err(|error| report(files, error))?;
     let share = root.join("share");
-    let names =
-        if files.record().is_some_and(|it| it.is_only_local) { Names::Marked } else { Names::Synchronous };
+    let names = if files.record().is_some_and(|record| record.is_only_local) {
+        Names::Marked
+    } else {
+        Names::Synchronous
+    };
     filesystem::mount(&disk, &root.join("tmp"), &share, names).map_err(|error| report(files, error))?;
     match filesystem::make_clients_dir(&share) {
         Ok(dir) => mount_bind(dir, root.join(RECOVERY_ROOT))?,

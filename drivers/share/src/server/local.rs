@@ -66,7 +66,7 @@ impl Files {
     /// The pid files of local processes that use the share directly.
     pub(super) fn user_files(&self) -> Vec<PathBuf> {
         let paths = fs::read_dir(self.users()).into_iter().flatten().flatten().map(|entry| entry.path());
-        paths.filter(|path| path.extension().is_some_and(|it| it == "pid")).collect()
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "pid")).collect()
     }
 
     /// Allows local processes to use the file system directly, once the share's server responds. Also forgets

@@ -379,11 +379,11 @@ impl Shares {
         let answer: FSSTAT3res = probe.connection.nfs(NFS_PROGRAM::NFSPROC3_FSSTAT, &arguments).await?;
         *kept = Some(probe);
         match answer {
-            Nfs3Result::Ok(it) => Ok(Usage {
-                used_bytes: it.tbytes.saturating_sub(it.abytes),
-                total_bytes: it.tbytes,
-                used_inodes: it.tfiles.saturating_sub(it.ffiles),
-                total_inodes: it.tfiles,
+            Nfs3Result::Ok(stats) => Ok(Usage {
+                used_bytes: stats.tbytes.saturating_sub(stats.abytes),
+                total_bytes: stats.tbytes,
+                used_inodes: stats.tfiles.saturating_sub(stats.ffiles),
+                total_inodes: stats.tfiles,
             }),
             Nfs3Result::Err((status, _)) => Err(io::Error::other(status.to_string())),
         }
@@ -425,7 +425,7 @@ fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
     let ganesha = Supervised::at(files.ganesha());
     answer.map_err(|error| match ganesha.pid() {
         Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),
-        None if !fs::metadata(ganesha.log()).is_ok_and(|it| it.len() > 0) => {
+        None if !fs::metadata(ganesha.log()).is_ok_and(|metadata| metadata.len() > 0) => {
             io::Error::other("the share's server has not started yet")
         }
         None => io::Error::other(format!("the share's server has ended: {}", ganesha.last_log_line())),

@@ -120,7 +120,9 @@ impl Disk for FileDisk {
         let seek = move || match rustix::fs::seek(&*file, SeekFrom::Data(bytes.start)) {
             Ok(data) => data >= bytes.end,
             // The missing end of a truncated file is not a hole.
-            Err(error) => error == Errno::NXIO && file.metadata().is_ok_and(|it| it.len() >= length),
+            Err(error) => {
+                error == Errno::NXIO && file.metadata().is_ok_and(|metadata| metadata.len() >= length)
+            }
         };
         Box::pin(async move { tokio::task::spawn_blocking(seek).await.unwrap_or(false) })
     }

@@ -160,7 +160,7 @@ impl Replica {
             .points
             .values()
             .map(|it| it.1)
-            .find(|it| it.spec.id == id && it.is_complete)?;
+            .find(|snapshot| snapshot.spec.id == id && snapshot.is_complete)?;
         Some(DurableSnapshot { spec: point.spec, file, serial: point.serial })
     }
 
@@ -208,7 +208,9 @@ impl Replica {
         let (kept, removed): (Vec<_>, Vec<_>) =
             file.table.borrow().points.values().copied().partition(|(_, point)| {
                 is_wanted(point.spec)
-                    && self.find_snapshot(point.spec.id).is_some_and(|it| it.serial == point.serial)
+                    && self
+                        .find_snapshot(point.spec.id)
+                        .is_some_and(|snapshot| snapshot.serial == point.serial)
             });
         if kept.is_empty() {
             return self.discard(&file, None).await;

@@ -253,7 +253,9 @@ impl Store {
     /// that match these entries count as verified after a crash.
     fn take_changed_pages(&self) -> Vec<(u64, Buffer)> {
         let (urgent, mut pages) = (self.urgent.borrow(), Vec::new());
-        for (index, region) in self.regions.borrow().iter().filter(|(it, _)| self.summary(**it).is_dirty()) {
+        for (index, region) in
+            self.regions.borrow().iter().filter(|(index, _)| self.summary(**index).is_dirty())
+        {
             let mut changed = region.changed_pages.borrow_mut();
             for (page, is_changed) in changed.iter_mut().enumerate() {
                 if *is_changed && pages.len() < CHECKPOINT_PAGES_MAX && !urgent.contains(&(*index, page)) {

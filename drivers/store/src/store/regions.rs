@@ -188,7 +188,11 @@ impl Store {
         let bytes = self.read_stored(header.entries_offset(index), header.entries_bytes() as usize).await?;
         let mut entries = Entry::decode(&bytes.buffer, header.region_blocks() as usize);
         for page in bytes.unreadable {
-            entries.iter_mut().skip(page * PAGE_ENTRIES).take(PAGE_ENTRIES).for_each(|it| *it = Entry::LOST);
+            entries
+                .iter_mut()
+                .skip(page * PAGE_ENTRIES)
+                .take(PAGE_ENTRIES)
+                .for_each(|entry| *entry = Entry::LOST);
         }
         Ok(entries)
     }
@@ -340,9 +344,10 @@ impl Store {
             self.clean_locked(dirty).await?;
         }
         let needed = self.wanted.take();
-        let wanted: Vec<Rc<Region>> = needed.keys().filter_map(|it| self.cached(*it)).collect();
+        let wanted: Vec<Rc<Region>> = needed.keys().filter_map(|index| self.cached(*index)).collect();
         // Repair damaged entries on disk first, because recovery trusts the stored entries of a dirty region.
-        let broken: Vec<_> = wanted.iter().filter(|it| it.stored.get() != Stored::Intact).cloned().collect();
+        let broken: Vec<_> =
+            wanted.iter().filter(|region| region.stored.get() != Stored::Intact).cloned().collect();
         if !broken.is_empty() {
             self.write_entries(&broken).await?;
         }
@@ -364,8 +369,9 @@ impl Store {
 
     async fn write_entries(&self, regions: &[Rc<Region>]) -> io::Result<()> {
         let header = self.header();
-        let writes =
-            regions.iter().map(|it| (header.entries_offset(it.index), Entry::encode(&it.entries.borrow())));
+        let writes = regions
+            .iter()
+            .map(|region| (header.entries_offset(region.index), Entry::encode(&region.entries.borrow())));
         self.write_all(writes.collect()).await?;
         self.sync().await?;
         for region in regions {
@@ -376,7 +382,8 @@ impl Store {
     }
 
     fn idle_dirty_regions(&self) -> Vec<Rc<Region>> {
-        let is_idle = |it: &&Rc<Region>| it.writers.get() == 0 && self.summary(it.index).is_dirty();
+        let is_idle =
+            |region: &&Rc<Region>| region.writers.get() == 0 && self.summary(region.index).is_dirty();
         self.regions.borrow().values().filter(is_idle).cloned().collect()
     }
 
@@ -426,7 +433,8 @@ impl Store {
             dirty.into_iter().partition(|region| self.summary(region.index) == Summary::DIRTY);
         for region in partly {
             let summary = self.summary(region.index);
-            let parts = Some(summary).filter(|it| it.is_dirty()).into_iter().flat_map(Summary::dirty_parts);
+            let parts =
+                Some(summary).filter(|summary| summary.is_dirty()).into_iter().flat_map(Summary::dirty_parts);
             let verified = region.verified.replace(summary);
             for part in parts.filter(|part| !verified.is_dirty_at(*part)) {
                 self.verify(&region, self.blocks_of_part(region.index, part)).await?;

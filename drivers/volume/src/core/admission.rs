@@ -166,14 +166,18 @@ impl Core {
             };
             Candidate { expected: replica.evidence.mark, presence }
         };
-        let in_sync =
-            self.replicas.iter().filter(|(_, it)| it.role == Role::InSync && !it.evidence.is_superseded);
+        let in_sync = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.role == Role::InSync && !replica.evidence.is_superseded);
         in_sync.map(|(node, replica)| (*node, candidate(replica))).collect()
     }
 
     /// Whether [`Core::tick`] has anything to do.
     pub fn needs_tick(&self) -> bool {
-        !self.is_ready || self.marking.is_due || self.replicas.values().any(|it| it.evidence.is_refused)
+        !self.is_ready
+            || self.marking.is_due
+            || self.replicas.values().any(|replica| replica.evidence.is_refused)
     }
 
     /// Runs the periodic work. Called about once a second.

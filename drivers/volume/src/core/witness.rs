@@ -65,13 +65,16 @@ impl Core {
     /// Returns the witnesses of `node`: the replicas that can correct the blocks that a crash has left unverified there.
     pub fn witnesses(&self, node: NodeId) -> Witnesses {
         let is_in_sync = self.replicas.get(&node).is_some_and(|replica| replica.role == Role::InSync);
-        let is_witness = |other: NodeId, it: &Replica| {
-            it.role == Role::InSync
-                || is_in_sync && it.evidence.is_witness
+        let is_witness = |other: NodeId, replica: &Replica| {
+            replica.role == Role::InSync
+                || is_in_sync && replica.evidence.is_witness
                 || self.is_recorded_witness(node, other)
         };
-        let mut all: Vec<_> =
-            self.replicas.iter().filter(|(other, it)| **other != node && is_witness(**other, it)).collect();
+        let mut all: Vec<_> = self
+            .replicas
+            .iter()
+            .filter(|(other, replica)| **other != node && is_witness(**other, replica))
+            .collect();
         all.sort_by_key(|(_, replica)| replica.role != Role::InSync);
         let connected = all.iter().filter(|(_, replica)| replica.is_connected && replica.owed.is_empty());
         let connected: Vec<NodeId> = connected.map(|(node, _)| **node).collect();
@@ -85,21 +88,23 @@ impl Core {
     /// Whether the witness record of `node` lets the replica `witness` correct its unverified blocks. A
     /// recorded replica that has not connected yet counts, so that the head waits for it.
     fn is_recorded_witness(&self, node: NodeId, witness: NodeId) -> bool {
-        let recorded = self.replicas.get(&node).and_then(|it| it.evidence.recorded_witnesses.get(&witness));
-        let proof = self.replicas.get(&witness).and_then(|it| it.evidence.admitted);
+        let recorded =
+            self.replicas.get(&node).and_then(|replica| replica.evidence.recorded_witnesses.get(&witness));
+        let proof = self.replicas.get(&witness).and_then(|replica| replica.evidence.admitted);
         recorded.is_some_and(|required| proof.is_none_or(|proof| required.is_met_by(proof)))
             && self.is_only_in_sync(node)
     }
 
     /// Whether the replica is in use, and all others are stale or about to be.
     fn continues_alone(&self, node: NodeId) -> bool {
-        let is_leaving =
-            |it: &Replica| !it.is_connected && (it.evidence.is_superseded || it.evidence.is_away);
+        let is_leaving = |replica: &Replica| {
+            !replica.is_connected && (replica.evidence.is_superseded || replica.evidence.is_away)
+        };
         self.replicas.get(&node).is_some_and(Replica::is_readable)
             && self
                 .replicas
                 .iter()
-                .all(|(other, it)| *other == node || !Self::is_needed(it) || is_leaving(it))
+                .all(|(other, replica)| *other == node || !Self::is_needed(replica) || is_leaving(replica))
     }
 
     /// Returns the record that a replica must store if it becomes the only one in sync. It tells later heads
@@ -107,7 +112,8 @@ impl Core {
     pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
         let mark = self.requirement.mark.filter(|_| self.continues_alone(node))?;
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
-        let stale = self.replicas.iter().filter(|(other, it)| **other != node && it.evidence.is_witness);
+        let stale =
+            self.replicas.iter().filter(|(other, replica)| **other != node && replica.evidence.is_witness);
         let mut record = NO_WITNESSES;
         for (place, (witness, replica)) in record.as_chunks_mut::<4>().0.iter_mut().zip(stale) {
             let Mark { epoch, flush } = mark.max(replica.evidence.mark);

@@ -33,7 +33,7 @@ pub(super) async fn run(daemon: Rc<Daemon>) {
     let (mut failures, mut retry_at, mut attempted) = (0, Instant::now(), Vec::<WantedSnapshot>::new());
     loop {
         daemon.wanted_arrived.notified().await;
-        if daemon.replica.snapshots().iter().any(|it| !daemon.wants(it.spec)) {
+        if daemon.replica.snapshots().iter().any(|snapshot| !daemon.wants(snapshot.spec)) {
             daemon.remove_unwanted().await;
         }
         let Some(wanted) = daemon.wanted.borrow().clone() else { continue };
@@ -52,7 +52,7 @@ pub(super) async fn run(daemon: Rc<Daemon>) {
 
 impl Daemon {
     fn wants(&self, spec: SnapshotSpec) -> bool {
-        let is_listed = |wanted: &Wanted| wanted.snapshots.iter().any(|it| it.id == spec.id);
+        let is_listed = |wanted: &Wanted| wanted.snapshots.iter().any(|snapshot| snapshot.id == spec.id);
         self.wanted.borrow().as_ref().is_none_or(|wanted| spec.index > wanted.as_of || is_listed(wanted))
     }
 
@@ -70,7 +70,7 @@ impl Daemon {
         let mut has_succeeded = true;
         let held = self.replica.snapshots();
         for WantedSnapshot { id, sources } in wanted.snapshots.iter().rev() {
-            if held.iter().any(|it| it.spec.id == *id && !it.is_damaged) {
+            if held.iter().any(|snapshot| snapshot.spec.id == *id && !snapshot.is_damaged) {
                 continue;
             }
             for source in sources {

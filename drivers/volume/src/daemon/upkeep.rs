@@ -73,7 +73,7 @@ impl Daemon {
         let storage = ReplicaStorage {
             format: Some(format_of(&header)),
             damaged_blocks: store.damaged_blocks() + image.map_or(0, Image::damaged_blocks),
-            repaired_blocks: store.repaired_blocks() + image.map_or(0, |it| it.repaired_blocks.get()),
+            repaired_blocks: store.repaired_blocks() + image.map_or(0, |image| image.repaired_blocks.get()),
             checked: header.scrub.completed,
             is_standalone: header.image_bytes == 0,
             converted_percent: 0,
@@ -81,8 +81,10 @@ impl Daemon {
         };
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
         let snapshots = self.replica.snapshots();
-        let complete = snapshots.iter().filter(|it| it.is_complete);
-        let tags = complete.map(|it| SnapshotTag { id: it.spec.id, index: it.spec.index }).collect();
+        let complete = snapshots.iter().filter(|snapshot| snapshot.is_complete);
+        let tags = complete
+            .map(|snapshot| SnapshotTag { id: snapshot.spec.id, index: snapshot.spec.index })
+            .collect();
         let image_need = image.and_then(Image::need);
         let status = Status { file, damaged_offsets, snapshots: Some(held(snapshots)), tags, image_need };
         if self.published.borrow().as_ref() == Some(&status) {

@@ -31,8 +31,8 @@ impl Disks {
             }
             DiskSource::Lun { lun, chap, may_overwrite } => {
                 let prepared = lun::prepare(lun, chap.as_ref()).await?;
-                let is_own =
-                    prepared.is_new || self.logins().iter().any(|it| it.is_own && it.is_same_session(lun));
+                let is_own = prepared.is_new
+                    || self.logins().iter().any(|login| login.is_own && login.is_same_session(lun));
                 let added = async {
                     let device = self.connect(lun).await?;
                     if let Some(DeviceUse::Other { what, .. }) = &device.in_use {

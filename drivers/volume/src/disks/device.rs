@@ -219,7 +219,7 @@ pub(super) fn lasting_name(path: &Path) -> String {
     let names = entries.filter(leads_there).filter_map(|link| link.file_name().into_string().ok());
     // Rank purely numeric names last, because such a number is not printed on the disk.
     let is_number = |name: &String| {
-        ["wwn-", "nvme-eui.", "nvme-nvme.", "dm-", "md-"].iter().any(|it| name.starts_with(it))
+        ["wwn-", "nvme-eui.", "nvme-nvme.", "dm-", "md-"].iter().any(|prefix| name.starts_with(prefix))
     };
     let best = names.min_by_key(|name| (is_number(name), name.len(), name.clone()));
     best.unwrap_or_else(|| path.display().to_string())

@@ -162,7 +162,8 @@ pub(super) async fn disconnect(login: &Login, others: &[Login]) {
     detach(lun).await;
     let is_other_disk =
         |unit: PathBuf| unit_number(&unit) != Some(lun.number) && block_device(&unit).is_some();
-    let has_other_disk = session(Path::new(CLASSES), lun).is_some_and(|it| units(&it).any(is_other_disk));
+    let has_other_disk =
+        session(Path::new(CLASSES), lun).is_some_and(|session| units(&session).any(is_other_disk));
     if !has_other_disk && !others.iter().any(|other| other.is_same_session(lun)) {
         log_out(lun).await;
     }

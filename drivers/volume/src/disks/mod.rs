@@ -190,7 +190,7 @@ impl Disks {
     /// Whether a file system is mounted at the disk's mount point. XFS that has shut down after an I/O error
     /// fails every `stat`.
     fn is_mounted(&self, disk: DiskId) -> bool {
-        let on = |path: &Path| fs::metadata(path).map(|it| it.dev());
+        let on = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
         match on(&self.mountpoint(disk)) {
             Ok(here) => on(&self.dir).ok() != Some(here),
             Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),

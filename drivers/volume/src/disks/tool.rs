@@ -30,7 +30,8 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     }
     let said = [output.stderr, output.stdout].concat();
     let said = String::from_utf8_lossy(&said);
-    let is_cause = |line: &&str| !line.is_empty() && !PREAMBLES.iter().any(|it| line.starts_with(it));
+    let is_cause =
+        |line: &&str| !line.is_empty() && !PREAMBLES.iter().any(|preamble| line.starts_with(preamble));
     let first = said.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
     // Most tools prefix their messages with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));

@@ -46,7 +46,7 @@ impl Replicas {
     async fn equal_regions(&self, first: u64) -> io::Result<u64> {
         let replies = self.call(Kind::RegionDigests, first, BATCH_REGIONS * 8).await?;
         let digests: Vec<Vec<u64>> = replies.iter().map(|reply| numbers(reply)).collect();
-        let is_equal = |at: &usize| digests.iter().all(|it| it[*at] == digests[0][*at]);
+        let is_equal = |at: &usize| digests.iter().all(|reply| reply[*at] == digests[0][*at]);
         Ok((0..BATCH_REGIONS as usize).take_while(is_equal).count() as u64)
     }
 
@@ -55,7 +55,7 @@ impl Replicas {
         let data = self.call(Kind::Read, from, bytes as u32).await?;
         let differs = |offset: &u64| {
             let block = (offset - from) as usize..(offset - from + BLOCK_BYTES) as usize;
-            data.iter().any(|it| it[block.clone()] != data[0][block.clone()])
+            data.iter().any(|reply| reply[block.clone()] != data[0][block.clone()])
         };
         Ok((from..from + bytes).step_by(BLOCK_BYTES as usize).filter(differs).collect())
     }

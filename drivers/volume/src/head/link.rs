@@ -230,7 +230,7 @@ impl Link {
         let greeting = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
         let marks = greeting.is_some().then_some(marks);
         let (proof, witnesses) =
-            greeting.map_or((Proof::UNKNOWN, NO_WITNESSES), |it| (it.proof, it.witnesses));
+            greeting.map_or((Proof::UNKNOWN, NO_WITNESSES), |greeting| (greeting.proof, greeting.witnesses));
         Ok(Connection { data, ping, marks, size, proof, witnesses })
     }
 

@@ -34,6 +34,7 @@ impl Counter {
 
 pub(super) fn total() -> Traffic {
     let [reads, read_bytes, writes, written_bytes] =
-        [&READS.requests, &READS.bytes, &WRITES.requests, &WRITES.bytes].map(|it| it.load(Ordering::Relaxed));
+        [&READS.requests, &READS.bytes, &WRITES.requests, &WRITES.bytes]
+            .map(|counter| counter.load(Ordering::Relaxed));
     Traffic { reads, read_bytes, writes, written_bytes }
 }

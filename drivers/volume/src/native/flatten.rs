@@ -17,7 +17,8 @@ use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 pub(super) type ImageTimes = [Option<SystemTime>; 2];
 
 pub(super) fn image_times(dir: &Path) -> ImageTimes {
-    [BASE, image::UNPACKED].map(|name| fs::metadata(dir.join(name)).and_then(|it| it.modified()).ok())
+    [BASE, image::UNPACKED]
+        .map(|name| fs::metadata(dir.join(name)).and_then(|metadata| metadata.modified()).ok())
 }
 
 /// Fails if the replica's base image was damaged at any time since `before`, because its data would otherwise

@@ -100,8 +100,9 @@ pub(super) fn repair_unpacked(paths: &Paths, image: &Path, digest: Digest, raw: 
 pub fn scrub_unpacked(paths: &Paths, bases: &Path) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
-        let digest = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse::<Digest>().ok());
-        let image = digest.map(|it| bases.join(format!("{it}.img"))).filter(|it| it.exists());
+        let digest =
+            entry.file_name().to_str().and_then(|text| text.split_once('-')?.0.parse::<Digest>().ok());
+        let image = digest.map(|digest| bases.join(format!("{digest}.img"))).filter(|path| path.exists());
         if let Some((image, digest)) = image.zip(digest) {
             outcome = outcome.and(repair_unpacked(paths, &image, digest, &entry.path()));
         }

@@ -106,8 +106,11 @@ pub(super) async fn stop_tracking(paths: &Paths, volume: ResourceId) -> io::Resu
     end_exports(&mut monitor, EXPORT).await?;
     let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
     let own = nodes.as_array().into_iter().flatten().filter(|node| node["node-name"] == NODE);
-    let names: Vec<_> =
-        own.filter_map(|node| node["dirty-bitmaps"].as_array()).flatten().map(|it| &it["name"]).collect();
+    let names: Vec<_> = own
+        .filter_map(|node| node["dirty-bitmaps"].as_array())
+        .flatten()
+        .map(|bitmap| &bitmap["name"])
+        .collect();
     for name in names {
         monitor.order("block-dirty-bitmap-remove", json!({ "node": NODE, "name": name })).await?;
     }

@@ -42,7 +42,8 @@ impl Status {
         if now.damaged_blocks > 0 && !is_known {
             tracing::warn!(%volume, blocks = now.damaged_blocks, ?offsets, "a replica has damaged blocks");
         }
-        let repaired_before = before.map_or(now.repaired_blocks, |it| it.file.storage.repaired_blocks);
+        let repaired_before =
+            before.map_or(now.repaired_blocks, |before| before.file.storage.repaired_blocks);
         if now.repaired_blocks > repaired_before {
             let blocks = now.repaired_blocks - repaired_before;
             tracing::warn!(%volume, blocks, "damaged blocks of a replica were repaired or overwritten");

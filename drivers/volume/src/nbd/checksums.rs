@@ -53,7 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
 
     /// The offset of the next region from `offset` on that has unverified blocks.
     pub async fn next_unverified_region(&mut self, offset: u64) -> io::Result<Option<u64>> {
-        Ok(self.request(Kind::UnverifiedRegions, offset, 1).await?.pop().filter(|it| *it != u64::MAX))
+        Ok(self.request(Kind::UnverifiedRegions, offset, 1).await?.pop().filter(|number| *number != u64::MAX))
     }
 
     /// The offsets of the next damaged blocks from `offset` on; at most [`NUMBERS_MAX`].

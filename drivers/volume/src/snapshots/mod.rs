@@ -80,15 +80,20 @@ pub struct Destination {
 /// Lists the snapshots with one entry per id. A damaged snapshot is listed as damaged until its replacement
 /// has been received completely.
 pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
-    snapshots.sort_by_key(|it| (it.spec.id, !it.is_complete));
-    snapshots.dedup_by_key(|it| it.spec.id);
-    let describe = |it: SnapshotInfo| {
-        let state = match (it.is_complete, it.is_damaged) {
+    snapshots.sort_by_key(|snapshot| (snapshot.spec.id, !snapshot.is_complete));
+    snapshots.dedup_by_key(|snapshot| snapshot.spec.id);
+    let describe = |snapshot: SnapshotInfo| {
+        let state = match (snapshot.is_complete, snapshot.is_damaged) {
             (false, _) => SnapshotState::Receiving,
             (true, true) => SnapshotState::Damaged,
             (true, false) => SnapshotState::Complete,
         };
-        HeldSnapshot { id: it.spec.id, state, size_bytes: it.spec.size_bytes, saved_bytes: it.saved_bytes }
+        HeldSnapshot {
+            id: snapshot.spec.id,
+            state,
+            size_bytes: snapshot.spec.size_bytes,
+            saved_bytes: snapshot.saved_bytes,
+        }
     };
     snapshots.into_iter().map(describe).collect()
 }

@@ -108,7 +108,7 @@ pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &Froz
     let mut writer = open_for(paths, to.volume, to.head, source.size_bytes()).await?;
     let segments: Vec<Segment> = source.segments(&SegmentMap::default()).await?.iter().collect();
     // Measure the actual data before failing, because whole segments overestimate scattered data.
-    if segments.iter().map(|it| it.length).sum::<u64>() > to.free_bytes {
+    if segments.iter().map(|segment| segment.length).sum::<u64>() > to.free_bytes {
         ensure_fits(data_bytes(source, &segments).await?, to.free_bytes)?;
     }
     let mut end = 0;
@@ -133,7 +133,7 @@ async fn data_bytes(source: &FrozenVolume, segments: &[Segment]) -> io::Result<u
     for segment in segments {
         let (first, count) = (segment.offset / CHUNK_BYTES, segment.length.div_ceil(CHUNK_BYTES) as usize);
         let digests = source.digests(Kind::SnapshotChunks, first, count).await?;
-        chunks += digests.iter().filter(|it| **it != 0).count() as u64;
+        chunks += digests.iter().filter(|digest| **digest != 0).count() as u64;
     }
     Ok(chunks * CHUNK_BYTES)
 }

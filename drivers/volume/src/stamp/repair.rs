@@ -42,7 +42,9 @@ impl ReplicaFiles {
         let opened =
             read::<Opened>(&self.running.join("opened"))?.filter(|opened| opened.inode == file.ino());
         let is_vouched_for = process::find(&self.running.join("copy.pid")).is_some()
-            && opened.as_ref().is_some_and(|it| matches!(it.proof.trust, Trust::Running | Trust::Restarted));
+            && opened
+                .as_ref()
+                .is_some_and(|opened| matches!(opened.proof.trust, Trust::Running | Trust::Restarted));
         let mark =
             opened.map_or(required.unwrap_or_default().max(Mark::UNMARKED), |opened| opened.proof.mark);
         tracing::warn!(path = %path.display(), "a replica's stamp is damaged, and is rebuilt");

@@ -209,7 +209,7 @@ impl Share {
     pub async fn unlock(&self, lock: Lock) -> Result<()> {
         // Flush first, because the next holder expects to see what was written under the lock. For SQLite's
         // WAL index, flushing that file is enough, because the log stays on this node.
-        if self.inodes().open_file(lock.inode).is_some_and(|it| it.is_wal_index) {
+        if self.inodes().open_file(lock.inode).is_some_and(|file| file.is_wal_index) {
             self.flush(lock.inode).await;
         } else {
             self.flush_all().await;
@@ -229,7 +229,7 @@ impl Share {
     /// Releases the locks for whose owner and descriptor `is_closed` returns true. The caller must not cancel
     /// this call.
     pub async fn release_locks(&self, inode: u64, is_closed: impl Fn(u64, u64) -> bool) {
-        if !self.inodes().open_file(inode).is_some_and(|it| it.is_locked) {
+        if !self.inodes().open_file(inode).is_some_and(|file| file.is_locked) {
             return;
         }
         self.flush_all().await;

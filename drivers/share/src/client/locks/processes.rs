@@ -49,5 +49,5 @@ fn has_open(pid: Pid, inode: u64) -> bool {
         (fs::read_dir(format!("/proc/{}/fdinfo", pid.as_raw_nonzero())), format!("ino:\t{inode}"));
     let mut all =
         files.into_iter().flatten().flatten().filter_map(|file| fs::read_to_string(file.path()).ok());
-    all.any(|info| info.lines().any(|it| it == line))
+    all.any(|info| info.lines().any(|other| other == line))
 }

@@ -91,7 +91,7 @@ impl Holder {
                     Err(NO_ACCESS) => session.call(opening(false)).await,
                     results => results,
                 }?;
-                *self.open.insert(results.of_file().and_then(|it| it.state_id()).ok_or(MALFORMED)?)
+                *self.open.insert(results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?)
             }
         };
         let start = Operations::on(&self.file).lock(lock.0, lock.1, reclaims);
@@ -100,7 +100,7 @@ impl Holder {
             None => start.by_new(owner, &open),
         };
         let mut results = session.call(operations.and_change()).await?;
-        self.locks = Some(results.of_file().and_then(|it| it.state_id()).ok_or(MALFORMED)?);
+        self.locks = Some(results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?);
         Ok(results.change())
     }
 
@@ -160,15 +160,19 @@ impl Table {
 
     /// Whether the lock's owner already holds a shared lock on part of its range.
     pub fn has_shared(&self, lock: Lock) -> bool {
-        let mut held = self.holders.get(&(lock.inode, lock.owner)).into_iter().flat_map(|it| &it.ranges.0);
-        held.any(|(it, kind)| {
-            *kind == Kind::Shared && it.first <= lock.range.last && lock.range.first <= it.last
+        let mut held =
+            self.holders.get(&(lock.inode, lock.owner)).into_iter().flat_map(|holder| &holder.ranges.0);
+        held.any(|(range, kind)| {
+            *kind == Kind::Shared && range.first <= lock.range.last && lock.range.first <= range.last
         })
     }
 
     /// The owners of a file's locks, each with the descriptor through which it last locked.
     pub fn owners(&self, inode: u64) -> Vec<(u64, u64)> {
-        self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|(key, it)| (key.1, it.descriptor)).collect()
+        self.holders
+            .range((inode, 0)..=(inode, u64::MAX))
+            .map(|(key, holder)| (key.1, holder.descriptor))
+            .collect()
     }
 
     /// Takes a lock. Returns false if it conflicts with another owner's lock.
@@ -231,7 +235,7 @@ impl Table {
         })?;
         match results.status {
             OK => Ok(None),
-            DENIED => results.of_file().and_then(|it| it.conflict()).map(Some).ok_or(MALFORMED),
+            DENIED => results.of_file().and_then(|result| result.conflict()).map(Some).ok_or(MALFORMED),
             status => Err(Failure::Status(status)),
         }
     }
@@ -249,7 +253,7 @@ impl Table {
             self.session.call(Operations::on(file).write_durably(&open, offset, bytes).and_change()).await
         })?;
         self.note_change(inode, results.change());
-        results.of_file().and_then(|it| it.words()).map(|[count]| Some(count)).ok_or(MALFORMED)
+        results.of_file().and_then(|result| result.words()).map(|[count]| Some(count)).ok_or(MALFORMED)
     }
 
     fn note_change(&mut self, inode: u64, change: Option<u64>) {

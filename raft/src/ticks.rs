@@ -166,7 +166,7 @@ impl Timers {
             // only voter does not step down by itself.
             Part::OnlyVoter if has_leader || self.voted_at.is_none() => Some(self.attempted_at),
             Part::OnlyVoter | Part::Voter => {
-                let lease_end = self.lease.end().filter(|_| has_leader);
+                let lease_end = if has_leader { self.lease.end() } else { None };
                 let last = lease_end.max(self.voted_at).max(Some(self.attempted_at));
                 last.map(|at| at + self.timeout).max(election_end)
             }

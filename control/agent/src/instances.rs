@@ -135,7 +135,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     // A build gets no databases or shares, because its result is reused by releases that bind different ones.
     let has_services = instance.job != Job::Build;
     let is_live = app.status.live == Some(instance.release);
-    let persistence = template.persistence.clone().filter(|_| has_services);
+    let persistence = if has_services { template.persistence.clone() } else { None };
     // For the live release, resolve merge conflicts by keeping the application's files. After a failed rollout that
     // release is merged into the persistent files again, and must start regardless of what the failed release left.
     let merge =
@@ -163,7 +163,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         waits_for_services: is_live && template.has_services(),
         persistence,
         service,
-        merge: merge.filter(|_| !matches!(instance.job, Job::Task(_))),
+        merge: if matches!(instance.job, Job::Task(_)) { None } else { merge },
         is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
     })
 }

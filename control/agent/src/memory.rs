@@ -474,7 +474,7 @@ impl VmMemory {
     pub(crate) fn runs(&mut self, vm: &Vm, fact: &VmFact, now: Timestamp) -> Option<Timestamp> {
         self.end_counted = false;
         let reported = (vm.status.phase == VmPhase::Running).then_some(vm.status.since);
-        let since = fact.started_at.or(reported).filter(|_| fact.run == RunState::Running);
+        let since = if fact.run == RunState::Running { fact.started_at.or(reported) } else { None };
         let stable_at = since.unwrap_or(now).plus_ms(STABLE_MS);
         if stable_at <= now {
             self.failures = 0;

@@ -92,7 +92,10 @@ impl<'a> Round<'a> {
             }
             None | Some(MigrationRun::Receiving | MigrationRun::Aborted) => {
                 let known = vm.placement.zip(self.state.nodes.get(&migration.to));
-                let Some((placement, to)) = known.filter(|_| self.may_serve) else { return };
+                if !self.may_serve {
+                    return;
+                }
+                let Some((placement, to)) = known else { return };
                 let send = SendVm {
                     vm: vm.id,
                     instance: placement.epoch,

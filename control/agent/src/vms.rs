@@ -144,7 +144,7 @@ impl<'a> Round<'a> {
         // A VM that has just migrated here is paused and its clients are waiting, so resume it even while
         // other starts on this node are blocked. Its volume heads queue its I/O until they are ready.
         let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
-        if let Some(hold) = self.hold.filter(|_| !is_urgent) {
+        if !is_urgent && let Some(hold) = self.hold {
             return Some(hold.into());
         }
         // Keep the CPU model of a running guest, so that the VM's definition still matches the driver's
@@ -155,7 +155,7 @@ impl<'a> Round<'a> {
             Ok(parts) => parts,
             Err(waits_for) => return Some(waits_for),
         };
-        if let Some(waits_for) = self.unready_volume(here.vm.id).filter(|_| !is_urgent) {
+        if !is_urgent && let Some(waits_for) = self.unready_volume(here.vm.id) {
             return Some(waits_for);
         }
         if self.is_probing_kvm {

@@ -57,7 +57,9 @@ impl Round<'_> {
         let accepted = replica.accepted;
         let storage = self.storage_order(id, volume, status);
         let mut file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
-        if let Some(file) = file.as_mut().filter(|_| self.state.level < Level::FOURTH) {
+        if self.state.level < Level::FOURTH
+            && let Some(file) = file.as_mut()
+        {
             (file.storage.converted_percent, file.storage.is_unsettled) = (0, false);
         }
         if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)

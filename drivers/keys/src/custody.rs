@@ -66,7 +66,7 @@ impl Secrets {
     }
 
     fn of(&self, dealing: &Dealing) -> Option<&Secret> {
-        self.by_generation.get(&dealing.generation).filter(|_| self.check == Some(dealing.check))
+        if self.check == Some(dealing.check) { self.by_generation.get(&dealing.generation) } else { None }
     }
 }
 

@@ -169,8 +169,8 @@ impl Copies {
             let size = size_of(&dir).ok().or(defect.map(|_| 0))?;
             // Report a daemon as not running if its file has been replaced, so that the next op restarts it.
             let is_running = is_running && !matches!(files.verify(), Ok(None));
-            let file = self.file_fact(volume).filter(|_| is_running && Some(epoch) == newest);
-            let head = served(&self.paths, volume).filter(|_| is_running && Some(epoch) == newest);
+            let file = if is_running && Some(epoch) == newest { self.file_fact(volume) } else { None };
+            let head = if is_running && Some(epoch) == newest { served(&self.paths, volume) } else { None };
             let (serves, size_mib) = (head.map(|head| head.epoch), size >> 20);
             Some(ReplicaFact {
                 volume,
@@ -304,7 +304,7 @@ impl Copies {
         if defect.is_some() && order.required.is_none() {
             files.discard()?;
         }
-        let defect = defect.filter(|_| order.required.is_some());
+        let defect = if order.required.is_some() { defect } else { None };
         files.set_defect(defect)?;
         Ok(defect.is_none())
     }

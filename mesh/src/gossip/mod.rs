@@ -372,13 +372,17 @@ impl Task {
         let own_cell = *own_cell;
         let mut members = BTreeMap::new();
         let city_wide = self.circles.get(&Circle::CityWide);
-        if let Some(city_wide) = city_wide.filter(|_| roster.voters.contains(&self.us)) {
+        if roster.voters.contains(&self.us)
+            && let Some(city_wide) = city_wide
+        {
             members = city_wide.told(&self.place.ambassadors).await;
         }
         if let Some(cell) = self.circles.get(&Circle::Cell(own_cell)) {
             members.retain(|node, _| !own_cell.contains(*node));
             self.cell = cell.members(&self.cell).await;
-            if let Some(city_wide) = city_wide.filter(|_| self.place.speaks) {
+            if self.place.speaks
+                && let Some(city_wide) = city_wide
+            {
                 city_wide.speak_for(&self.cell).await;
             }
             members.extend(self.cell.clone());

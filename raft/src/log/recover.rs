@@ -89,7 +89,9 @@ pub(crate) fn recover(
         if head.sequence != sequence || before.is_some_and(|before| before.head.sequence + 1 != sequence) {
             return Err(corrupt(0, "a segment is missing before it"));
         }
-        if let Some(before) = before.filter(|_| next_group != Some(head.first_group)) {
+        if next_group != Some(head.first_group)
+            && let Some(before) = before
+        {
             let name = segment_name(before.head.sequence);
             return Err(self::corrupt(&name, before.end, "a synced group is damaged: segments follow"));
         }

@@ -430,7 +430,10 @@ pub(crate) async fn note_confirmed(inner: Arc<Inner>, mut stop: watch::Receiver<
             _ = stop.wait_for(|stop| *stop) => ends = true,
         }
         let status = inner.status();
-        let Some(core) = inner.core().filter(|_| status.borrow().role == Role::Leader) else { continue };
+        let Some(core) = inner.core() else { continue };
+        if status.borrow().role != Role::Leader {
+            continue;
+        }
         let metrics = core.raft.metrics();
         let matched = metrics.borrow_watched().replication.clone().unwrap_or_default();
         let me = inner.parts.config.node;

@@ -71,7 +71,10 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
 
 /// The floating IP of the HTTP router, if this node currently serves that address.
 fn router_address(state: &State, me: NodeId, uplinks: &[ResourceId]) -> Option<OwnFloating> {
-    let (external, address) = state.app_settings().address.filter(|_| state.apps.router_node == Some(me))?;
+    if state.apps.router_node != Some(me) {
+        return None;
+    }
+    let (external, address) = state.app_settings().address?;
     let uplink = uplinks.iter().position(|network| *network == external)?;
     Some(OwnFloating { address, uplink, ports: crate::routing::ports(state) })
 }

@@ -41,8 +41,10 @@ impl Builder<'_> {
 
     /// Returns the network service for an iSCSI export's portal, if this node serves the exported volume.
     pub(super) fn portal(&mut self, export: &IscsiExport) -> Option<Service> {
-        let (external, address) =
-            export.portal().filter(|_| self.state.server_of(export.volume) == Some(self.me))?;
+        let (external, address) = export.portal()?;
+        if self.state.server_of(export.volume) != Some(self.me) {
+            return None;
+        }
         let (uplink, to) =
             (self.uplinks.iter().position(|network| *network == external)?, export.inner_address?);
         self.router.floating.push(Floating { address, uplink, leads_to: same_ports(to, &[ISCSI_PORT]) });

@@ -44,9 +44,10 @@ impl Shares {
     /// Writes what the file system has cached to the volume. Does nothing if this node has not mounted it.
     pub async fn sync(&self, volume: ResourceId) -> io::Result<()> {
         let files = self.server_files(volume);
-        let Some(server) = process::find(&files.ganesha()).filter(|_| files.device().exists()) else {
+        let Some(server) = process::find(&files.ganesha()) else { return Ok(()) };
+        if !files.device().exists() {
             return Ok(());
-        };
+        }
         // Sync in a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
         let mut sync = tokio::process::Command::new("sync");
         sync.arg("--file-system").arg(format!("/proc/{}/root/share", server.as_raw_nonzero()));

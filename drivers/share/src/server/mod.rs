@@ -234,7 +234,7 @@ impl Shares {
         let is_valid = |last: &&Outcome| {
             (last.epoch, last.size_mib, last.local_use) == (epoch, size_mib, local_use) && began < last.until
         };
-        if let Some(last) = state.last.as_ref().filter(is_valid).filter(|_| !has_ended) {
+        if !has_ended && let Some(last) = state.last.as_ref().filter(is_valid) {
             return last.result.clone().map_err(io::Error::other);
         }
         let result = self.reconcile(server, &mut state).await.and_then(|()| files.admit_users(local_use));

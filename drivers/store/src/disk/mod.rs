@@ -83,7 +83,9 @@ impl FileDisk {
 
     async fn execute(&self, mut operation: Operation) -> io::Result<Buffer> {
         let length = self.length.get();
-        if let Some(ring) = self.engine.0.as_ref().filter(|_| !matches!(operation, Operation::Grow { .. })) {
+        if !matches!(operation, Operation::Grow { .. })
+            && let Some(ring) = self.engine.0.as_ref()
+        {
             let result;
             (operation, result) = ring.run(self.file.clone(), operation).await;
             match result {

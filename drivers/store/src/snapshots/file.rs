@@ -246,7 +246,9 @@ impl SnapshotFile {
             let (mut buffer, cipher) = (Buffer::zeroed(CHUNK), store.cipher());
             buffer[..data.len()].copy_from_slice(data);
             for (block, bytes) in (first_block(version.chunk)..).zip(buffer.chunks_exact_mut(BLOCK)) {
-                if let Some(cipher) = cipher.as_ref().filter(|_| !is_zero(bytes)) {
+                if let Some(cipher) = cipher.as_ref()
+                    && !is_zero(bytes)
+                {
                     cipher.encrypt(block, bytes);
                 }
             }

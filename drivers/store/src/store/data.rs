@@ -143,7 +143,9 @@ impl Store {
         lost: &[u64],
     ) -> io::Result<()> {
         let encode = |(block, bytes): (u64, &mut [u8])| {
-            if let Some(cipher) = self.cipher.as_ref().filter(|_| !is_zero(bytes)) {
+            if let Some(cipher) = self.cipher.as_ref()
+                && !is_zero(bytes)
+            {
                 cipher.encrypt(block, bytes);
             }
             if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) }

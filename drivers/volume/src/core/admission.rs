@@ -102,7 +102,7 @@ impl Core {
     /// lost, so that the replicated state marks them stale.
     pub(super) fn admit(&mut self) {
         self.reconsider();
-        let opening = self.marking.opened_as.filter(|_| !self.marking.has_selected);
+        let opening = if self.marking.has_selected { None } else { self.marking.opened_as };
         let selection = select(&self.candidates(), self.me, opening);
         let proofs = selection.admitted.iter().filter_map(|node| self.replicas.get(node)?.evidence.offer);
         let admitted = proofs.max_by_key(|proof| proof.mark);

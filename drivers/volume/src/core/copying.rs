@@ -30,7 +30,10 @@ impl Core {
     /// Requests a comparison for each replica whose missing blocks are unknown.
     pub(super) fn compare_all(&mut self) {
         // Compare only once the head is ready. Before its opening flush, the source replica could still lose unflushed data.
-        let Some(with) = self.source().filter(|_| self.is_ready) else { return };
+        if !self.is_ready {
+            return;
+        }
+        let Some(with) = self.source() else { return };
         for (node, replica) in &mut self.replicas {
             if let Role::Copying { comparison, .. } = &mut replica.role
                 && replica.is_connected

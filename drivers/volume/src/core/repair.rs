@@ -72,7 +72,7 @@ impl Core {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         copy.excluded.push(source);
         let Copy { range, target, excluded, is_checksum_only, .. } = copy.clone();
-        let next = self.source_except(&excluded).filter(|_| !is_checksum_only);
+        let next = if is_checksum_only { None } else { self.source_except(&excluded) };
         let is_resync = matches!(self.replicas[&target].role, Role::Copying { .. });
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         if let Some(next) = next {

@@ -110,7 +110,10 @@ impl Core {
     /// Returns the record that a replica must store if it becomes the only one in sync. It tells later heads
     /// which stale replicas (witnesses) can correct its unverified blocks.
     pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
-        let mark = self.requirement.mark.filter(|_| self.continues_alone(node))?;
+        let mark = self.requirement.mark?;
+        if !self.continues_alone(node) {
+            return None;
+        }
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
         let stale =
             self.replicas.iter().filter(|(other, replica)| **other != node && replica.evidence.is_witness);

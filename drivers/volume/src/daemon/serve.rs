@@ -346,7 +346,7 @@ impl Connection {
     /// Builds an NBD block status reply: the metadata context's id, then the length and flags of each extent.
     async fn status(&self, from: u64, bytes: u64) -> io::Result<Buffer> {
         let to = from.saturating_add(bytes);
-        let context = self.session.context.filter(|_| bytes > 0 && to <= self.session.offer.size);
+        let context = if bytes > 0 && to <= self.session.offer.size { self.session.context } else { None };
         let extents: Vec<(u64, u64)> =
             match (context.ok_or(io::ErrorKind::InvalidInput)?, &self.session.offer.export) {
                 (Context::Changes, _) => {

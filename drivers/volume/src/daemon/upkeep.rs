@@ -152,7 +152,9 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
         }
     }
     // The weekly pass skips the image, which `scpd` scrubs once for all its clones.
-    if let Some(image) = daemon.image.as_ref().filter(|_| share.is_none()) {
+    if share.is_none()
+        && let Some(image) = daemon.image.as_ref()
+    {
         image.check(store, &daemon.config.status).await?;
     }
     let mut step = 0;

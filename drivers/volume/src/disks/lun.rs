@@ -212,7 +212,7 @@ fn session(classes: &Path, lun: &Lun) -> Option<PathBuf> {
         let port: u16 = read(connection.join("persistent_port"))?.parse().ok()?;
         let is_meant =
             read(session.join("targetname"))? == lun.target && lun.portal == (address, port).into();
-        fs::canonicalize(session.join("device")).ok().filter(|_| is_meant)
+        if is_meant { fs::canonicalize(session.join("device")).ok() } else { None }
     })
 }
 

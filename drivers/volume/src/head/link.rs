@@ -307,7 +307,9 @@ impl Link {
         let complete = |(ticket, result): Outcome| {
             in_flight.lock().record(ticket, result.as_ref().err().copied());
             let mark = in_flight.lock().pending.get(&ticket).and_then(|pending| pending.request.mark);
-            if let Some(mark) = mark.filter(|_| result.is_ok()) {
+            if result.is_ok()
+                && let Some(mark) = mark
+            {
                 return flushed.send((ticket, mark)).map_err(io::Error::other);
             }
             let node = self.node;

@@ -187,7 +187,7 @@ impl Copies {
         if fs::metadata(&file)?.len() < header.file_bytes() {
             fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
         }
-        let base = order.base.filter(|_| header.image_bytes > 0);
+        let base = if header.image_bytes > 0 { order.base } else { None };
         let (own_paths, own_order) = (paths.clone(), EnsureReplica { base, ..order.clone() });
         let image = tokio::task::spawn_blocking(move || image::raw(&own_paths, &own_order));
         let config = daemon::Config {

@@ -93,10 +93,10 @@ impl ReplicaFiles {
             return Ok(());
         }
         let is_complete = file.metadata()?.len() >= stamp.length;
-        let Some((remains, generation)) = Remains::of(&file).zip(stamp.generation).filter(|_| is_complete)
-        else {
+        if !is_complete {
             return Ok(());
-        };
+        }
+        let Some((remains, generation)) = Remains::of(&file).zip(stamp.generation) else { return Ok(()) };
         let key = match stamp.key {
             Some(key) => Some(key),
             None => cipher()?.map_or(Some(0), |cipher| {

@@ -103,7 +103,8 @@ pub fn chained_to(
     if direct != Err(CertificateError::Foreign) {
         return direct;
     }
-    let (authority, mut last) = (parse(authority_der)?, parse(leaf)?);
+    let authority = parse(authority_der)?;
+    let mut last = parse(leaf)?;
     for cross in rest.iter().take(City::CROSS_CERTIFICATES_MAX) {
         let cross = parse(cross)?;
         is_signed_by(&last, &cross)?;
@@ -124,7 +125,8 @@ pub fn all_from_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, Certifica
 /// Reads the subject name from the certificate of one of our CAs, in order to issue another certificate for
 /// that CA.
 pub(crate) fn subject_names(der: &[u8]) -> Result<DistinguishedName, CertificateError> {
-    let (parsed, mut names) = (parse(der)?, DistinguishedName::new());
+    let parsed = parse(der)?;
+    let mut names = DistinguishedName::new();
     let organisation =
         parsed.subject().iter_organization().map(|attribute| (DnType::OrganizationName, attribute));
     for (kind, value) in organisation

@@ -356,7 +356,8 @@ impl IdentityDirectory {
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
-        let (path, temporary) = (self.path.join(name), self.path.join(format!("{name}.new")));
+        let path = self.path.join(name);
+        let temporary = self.path.join(format!("{name}.new"));
         let at = |path: &Path| {
             let path = path.to_path_buf();
             move |source| IdentityError::File { path, source }

@@ -137,7 +137,8 @@ impl Transport for MemoryTransport {
         limit: Duration,
     ) -> Result<Bytes, MeshError> {
         check_length(lane, &request)?;
-        let (us, network) = (self.us, &self.network);
+        let us = self.us;
+        let network = &self.network;
         let asking = async {
             let _permit = network.permits(us, peer, Some(lane)).acquire_owned().await;
             network.service(us)?;
@@ -160,7 +161,8 @@ impl Transport for MemoryTransport {
 
     async fn open(&self, peer: NodeId, opening: Bytes, limit: Duration) -> Result<Duplex, MeshError> {
         check_length(Lane::Bulk, &opening)?;
-        let (us, network) = (self.us, &self.network);
+        let us = self.us;
+        let network = &self.network;
         let asking = async {
             let permit = network.permits(us, peer, None).acquire_owned().await;
             let service = network.service(peer)?;
@@ -185,7 +187,8 @@ impl Transport for MemoryTransport {
         }
         self.network.service(self.us)?;
         self.network.service(peer)?;
-        let (us, network) = (self.us, self.network.clone());
+        let us = self.us;
+        let network = self.network.clone();
         let delivery = async move {
             network.travel(us, peer).await;
             let inbox = network.inner().nodes.get(&peer).and_then(|node| node.inboxes.get(&lane).cloned());

@@ -256,7 +256,8 @@ async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
         }
         // Drop the stream if the peer is at its limit. Gossip tolerates lost messages.
         let Ok(permit) = peer.serving(Lane::Gossip).try_acquire_owned() else { continue };
-        let (shared, from) = (shared.clone(), link.peer);
+        let shared = shared.clone();
+        let from = link.peer;
         let inner = shared.clone();
         shared.spawn(async move {
             if let Ok(Ok((lane, message))) = timeout(OPENING_TIMEOUT, read_message(stream)).await {

@@ -24,7 +24,8 @@ impl Authority {
     /// Creates a CA with a new key, and the cross-certificate (PEM) by which this CA vouches for that key.
     pub fn successor(&self, now: Timestamp) -> Result<(Self, String), AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
-        let (names, (from, validity_ms)) = (self.names()?, lifetime(now));
+        let names = self.names()?;
+        let (from, validity_ms) = lifetime(now);
         let mut cross = authority_params(names.clone(), &key, from, validity_ms)?;
         cross.serial_number = Some(serial(self.certificate(), now));
         cross.use_authority_key_identifier_extension = true;
@@ -39,7 +40,8 @@ impl Authority {
         servers: &[Subject],
         now: Timestamp,
     ) -> Result<String, AuthorityError> {
-        let (key, (from, validity_ms)) = (self.issuer().key(), lifetime(now));
+        let key = self.issuer().key();
+        let (from, validity_ms) = lifetime(now);
         let mut params = authority_params(self.names()?, key, from, validity_ms)?;
         // Derive the serial number from the domains, because Firefox refuses two certificates with the same
         // issuer and serial number.

@@ -192,7 +192,8 @@ async fn lanes_are_not_mixed_up(network: &dyn Network) {
 async fn a_stream_carries_bytes_both_ways(network: &dyn Network) {
     let (a, b) = pair(network).await;
     let stream = a.open(b.node(), Bytes::from_static(b"console"), PATIENCE).await.expect("it opens");
-    let (mut reader, mut writer) = (stream.reader, stream.writer);
+    let mut reader = stream.reader;
+    let mut writer = stream.writer;
     let sent = vec![42u8; 300_000];
     let writing = async {
         writer.write_all(&sent).await.expect("the other end reads");

@@ -162,8 +162,10 @@ impl Told {
 
     /// Whether a status built now would differ.
     fn is_old(&self, core: &Core) -> bool {
-        let (roles, logs) = (core.raft.server_metrics(), core.raft.data_metrics());
-        let (told, now) = (&self.log, logs.borrow_watched());
+        let roles = core.raft.server_metrics();
+        let logs = core.raft.data_metrics();
+        let told = &self.log;
+        let now = logs.borrow_watched();
         let same = told.last_log == now.last_log
             && told.local_committed == now.local_committed
             && told.last_applied == now.last_applied
@@ -284,7 +286,9 @@ fn compact_aside(inner: &Arc<Inner>, core: &Core, compacting: &Arc<AtomicBool>) 
     if compacting.swap(true, Ordering::AcqRel) {
         return;
     }
-    let (inner, core, compacting) = (inner.clone(), core.clone(), compacting.clone());
+    let inner = inner.clone();
+    let core = core.clone();
+    let compacting = compacting.clone();
     tokio::spawn(async move {
         if let Err(error) = compact(&inner, &core).await {
             tracing::warn!(%error, "no snapshot was taken; the log keeps growing");

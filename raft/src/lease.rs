@@ -83,7 +83,8 @@ impl Lease {
     /// Ends the lease, because the leader hands over to a successor.
     pub(crate) fn transfer(&self) {
         let mut state = self.lock();
-        (state.renewed_at, state.transferred_at) = (None, Some(Instant::now()));
+        state.renewed_at = None;
+        state.transferred_at = Some(Instant::now());
     }
 
     pub(crate) fn transferred_at(&self) -> Option<Instant> {

@@ -192,7 +192,9 @@ impl Client {
         let mut at = self.at(self.ask(&Request::SnapshotOffer { leader, offer }, timeout).await?)?;
         let mut failures = 0;
         while at < offer.bytes {
-            let (source, length, offset) = (file.clone(), self.config.chunk_bytes, at);
+            let source = file.clone();
+            let length = self.config.chunk_bytes;
+            let offset = at;
             let bytes = self.worker.run(move || source.chunk(offset, length)).await;
             let bytes = bytes
                 .map_err(|_| NetworkError::from_string("this node is stopping"))?

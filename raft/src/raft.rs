@@ -128,7 +128,8 @@ impl Raft {
         let config = Arc::new(config);
         let unstarted = |error| DiskError::Failed(format!("a thread did not start: {error}"));
         let worker = Worker::spawn(ports.disk.place()).map_err(unstarted)?;
-        let (disk, node) = (ports.disk.clone(), config.node);
+        let disk = ports.disk.clone();
+        let node = config.node;
         let about = config.clone();
         let opened = worker.run(move || {
             check_identity(&*disk, node)?;
@@ -221,7 +222,8 @@ impl Raft {
     /// Returns an instant such that all writes acknowledged before it are applied here. If a quorum has
     /// confirmed the leader recently, the leader answers without an extra round of heartbeats.
     pub async fn caught_up(&self) -> Result<Instant, ReadError> {
-        let (asked, config) = (Instant::now(), &self.inner.parts.config);
+        let asked = Instant::now();
+        let config = &self.inner.parts.config;
         match reads::last_confirmed(&self.inner).await {
             Some((index, ago)) if ago <= config.election_timeout_max => {
                 self.await_applied(index, asked + config.read_timeout).await?;

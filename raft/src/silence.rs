@@ -54,7 +54,8 @@ impl Silence {
     pub(crate) fn is_silent(&self) -> bool {
         let Some(metrics) = self.metrics.get() else { return false };
         let lease = self.delays.leader_lease(&self.config);
-        let (group, responses) = (metrics.borrow_watched(), self.responses.borrow());
+        let group = metrics.borrow_watched();
+        let responses = self.responses.borrow();
         let responds =
             |node: &&NodeId| **node == group.id || responses.get(node).is_some_and(|at| at.elapsed() < lease);
         let has_quorum =

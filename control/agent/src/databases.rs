@@ -44,7 +44,8 @@ impl Round<'_> {
 
     /// Reconciles one database member on this node: reports changes in its observed status, and sends it its role.
     fn member(&mut self, resource: &Resource, status: &DatabaseStatus) {
-        let (id, me) = (resource.id, self.me);
+        let id = resource.id;
+        let me = self.me;
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
         let fact = self.world.members.get(&(id, epoch));
         let readable = fact.cloned().map(|mut fact| {

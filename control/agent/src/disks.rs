@@ -15,7 +15,8 @@ impl Round<'_> {
         if !self.world.complete {
             return;
         }
-        let (state, me) = (self.state, self.me);
+        let state = self.state;
+        let me = self.me;
         let mut seen: BTreeMap<DiskId, DiskSeen> = BTreeMap::new();
         let mut is_news = false;
         self.memory.missing_disks.retain(|disk, _| !self.world.disks.contains_key(disk));

@@ -217,7 +217,8 @@ impl Memory {
     }
 
     pub(crate) fn give(&mut self, op: &Op) {
-        let (subject, key) = (op.subject(), OpKey::of(op));
+        let subject = op.subject();
+        let key = OpKey::of(op);
         let fresh = Pace { key, attempts: 0, not_before: Timestamp(0), failure: None };
         let pace = self.paces.entry(subject).or_insert_with(|| fresh.clone());
         if pace.key != key {
@@ -333,7 +334,8 @@ impl Memory {
     ) -> (Vec<Report>, Option<Timestamp>) {
         let keys: BTreeSet<ReportKey> = wanted.iter().map(ReportKey::of).collect();
         self.given.retain(|key, _| keys.contains(key));
-        let (mut reports, mut again_at) = (Vec::new(), None);
+        let mut reports = Vec::new();
+        let mut again_at = None;
         for report in wanted {
             let key = ReportKey::of(&report);
             let held = self.given.get(&key).filter(|(given, _)| *given == report);

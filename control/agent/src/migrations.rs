@@ -25,7 +25,8 @@ const TRIES: u32 = 3;
 
 impl<'a> Round<'a> {
     pub(crate) fn migrations(&mut self) {
-        let (state, world) = (self.state, self.world);
+        let state = self.state;
+        let world = self.world;
         let known = state.nodes.get(&self.me).and_then(|node| node.processor.as_deref());
         if let Some(processor) = self.processor().filter(|processor| Some(processor) != known)
             && state.level >= Level::THIRD
@@ -110,7 +111,8 @@ impl<'a> Round<'a> {
     }
 
     fn hand_over(&mut self, vm: &Vm, migration: &Migration) {
-        let (mut closed, mut have_ended) = (BTreeSet::new(), true);
+        let mut closed = BTreeSet::new();
+        let mut have_ended = true;
         for (volume, _) in self.state.volumes_of(vm.id) {
             let unit = Unit::Head(volume.id);
             let Some(epoch) = self.state.grant(unit, self.me) else { return };
@@ -134,7 +136,8 @@ impl<'a> Round<'a> {
             return;
         }
         let Ok(parts) = self.parts(vm, vm.control.cpu.as_deref().cloned()) else { return };
-        let (epoch, mut is_ready) = (migration.epoch, true);
+        let epoch = migration.epoch;
+        let mut is_ready = true;
         for (volume, spec) in self.state.volumes_of(vm.id) {
             if self.world.heads.get(&(volume.id, epoch)).is_some_and(|head| head.run == HeadRun::Waiting) {
                 continue;

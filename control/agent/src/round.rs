@@ -288,7 +288,8 @@ impl<'a> Round<'a> {
         };
         let message = Some(crate::report::message(failure.message.clone()));
         if vm.status.message != message {
-            let (phase, observed_generation) = (VmPhase::Deleting, 0);
+            let phase = VmPhase::Deleting;
+            let observed_generation = 0;
             self.queue_report(Report::Vm { vm: id, epoch, observed_generation, phase, message, failures });
         }
     }

@@ -118,7 +118,8 @@ impl Builder<'_> {
     }
 
     fn app(&mut self, app: AppRecord<'_>) {
-        let (state, id) = (self.state, app.resource.id);
+        let state = self.state;
+        let id = app.resource.id;
         if feasibility::ban_of_app(state, id, self.node).is_some() {
             return;
         }
@@ -135,8 +136,8 @@ impl Builder<'_> {
             let has_front = instance.is_some_and(|instance| instance.is_guarded)
                 || release.is_some_and(|release| release.template.persistence.is_some());
             let port = if has_front { FRONT_PORT } else { PORT };
-            let (namespace, address) =
-                (InstanceKey { app: id, epoch }.namespace(), (Ipv4Addr::LOCALHOST, port).into());
+            let namespace = InstanceKey { app: id, epoch }.namespace();
+            let address = (Ipv4Addr::LOCALHOST, port).into();
             Some(Backend {
                 id: format!("instance-{}", epoch.0),
                 place: self.place(node)?,
@@ -262,14 +263,16 @@ impl Builder<'_> {
         let routers: Vec<(ResourceId, NetNumber)> = network::networks_here(state, self.node.id);
         for (resource, volume) in state.each::<Volume>() {
             let Some(share) = volume.share else { continue };
-            let (id, head) =
-                (resource.id, state.storage.volumes.get(&resource.id).and_then(|status| status.head));
+            let id = resource.id;
+            let head = state.storage.volumes.get(&resource.id).and_then(|status| status.head);
             let router = routers.iter().find(|(network, _)| Some(*network) == share.network);
             for (port, suffix) in [(NFS_PORT, ""), (NFS_PORT + 1, "-mount"), (APPEND_LOCK_PORT, "-append")] {
                 let pool = format!("share-{id}{suffix}");
                 let server = head.and_then(|head| {
-                    let (namespace, address) = (share_namespace(id), (Ipv4Addr::LOCALHOST, port).into());
-                    let (id, place) = (format!("{pool}-{}", head.epoch.0), self.place(head.node)?);
+                    let namespace = share_namespace(id);
+                    let address = (Ipv4Addr::LOCALHOST, port).into();
+                    let id = format!("{pool}-{}", head.epoch.0);
+                    let place = self.place(head.node)?;
                     Some(Backend { id, place, namespace, address, is_draining: false })
                 });
                 if port != APPEND_LOCK_PORT
@@ -294,7 +297,9 @@ impl Builder<'_> {
 
     /// Adds the route to an export's iSCSI portal, but only on the node that serves the volume.
     fn iscsi_export(&mut self, resource: &Resource, export: &IscsiExport) {
-        let (state, me, volume) = (self.state, self.node.id, export.volume);
+        let state = self.state;
+        let me = self.node.id;
+        let volume = export.volume;
         let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
         let Some((network, address)) = inner else { return };
         let Some(router) = network::router_of(state, network) else { return };
@@ -302,11 +307,14 @@ impl Builder<'_> {
         let target = state.grant(Unit::Head(volume), me).and_then(|epoch| {
             // In its namespace, tgtd listens on the export's public address, because iSCSI discovery tells
             // initiators to connect to tgtd's listening address.
-            let (namespace, address) = (target_namespace(volume), (export.address?, ISCSI_PORT).into());
-            let (id, place) = (format!("{pool}-{}", epoch.0), self.place(me)?);
+            let namespace = target_namespace(volume);
+            let address = (export.address?, ISCSI_PORT).into();
+            let id = format!("{pool}-{}", epoch.0);
+            let place = self.place(me)?;
             Some(Backend { id, place, namespace, address, is_draining: false })
         });
-        let (namespace, address) = (Some(router.namespace()), (address, ISCSI_PORT).into());
+        let namespace = Some(router.namespace());
+        let address = (address, ISCSI_PORT).into();
         self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone(), sources: None });
         let backends = target.into_iter().collect();
         self.routing.pools.insert(pool, Pool { backends, project: resource.project, ..Pool::default() });

@@ -78,7 +78,8 @@ impl<'a> Round<'a> {
 
     /// Updates the VM's count of exits and its run time.
     fn remember(&mut self, here: &Here<'_>) {
-        let (me, now) = (self.me, self.now);
+        let me = self.me;
+        let now = self.now;
         let Some(memory) = self.memory.vms.get_mut(&here.vm.id) else { return };
         match here.intent {
             Intent::Restart | Intent::Leave => memory.ended(me, here.vm.id, now),
@@ -195,7 +196,8 @@ impl<'a> Round<'a> {
     }
 
     fn devices(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<VmDevices, String> {
-        let (hardware, stores) = (vm.spec.hardware, vm.control.stores.clone());
+        let hardware = vm.spec.hardware;
+        let stores = vm.control.stores.clone();
         let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
         let tpm_key = stores.tpm.is_encrypted.then(|| vm.key_name());
@@ -271,7 +273,8 @@ impl<'a> Round<'a> {
             && status.message == message
             && status.failures == failures;
         if !shown {
-            let (vm, epoch) = (vm.id, here.epoch);
+            let vm = vm.id;
+            let epoch = here.epoch;
             self.queue_report(Report::Vm { vm, epoch, observed_generation, phase, message, failures });
         }
     }

@@ -60,7 +60,8 @@ impl Round<'_> {
         if self.state.level < Level::FOURTH
             && let Some(file) = file.as_mut()
         {
-            (file.storage.converted_percent, file.storage.is_unsettled) = (0, false);
+            file.storage.converted_percent = 0;
+            file.storage.is_unsettled = false;
         }
         if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)
             && storage.format.is_some()
@@ -90,7 +91,8 @@ impl Round<'_> {
             }
         };
         let file = status.began_as.filter(|file| file.replica == epoch);
-        let (disk, size_mib) = (replica.disk, volume.size_mib);
+        let disk = replica.disk;
+        let size_mib = volume.size_mib;
         let required = replica.is_in_sync.then(|| status.required_mark());
         let order = EnsureReplica {
             volume: id,
@@ -140,7 +142,8 @@ impl Round<'_> {
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
                 let is_proved = sync.mark.epoch == epoch && sync.mark > status.mark;
                 if (is_proved || sync.refused != status.refused) && self.state.level >= Level::THIRD {
-                    let (mark, refused) = (sync.mark, sync.refused.clone());
+                    let mark = sync.mark;
+                    let refused = sync.refused.clone();
                     self.queue_report(Report::VolumeProof { volume: id, epoch, mark, refused });
                 }
                 if !is_known(sync, status) && (sync.lost.is_empty() || !scp_mutant::on("lost-copy-awaited")) {
@@ -165,8 +168,10 @@ impl Round<'_> {
             ))
         };
         let replicas = status.replicas.iter().filter_map(replica).collect();
-        let (revision, size_mib) = (status.revision, spec.size_mib);
-        let (required, opened_as) = (status.mark, status.opened_as);
+        let revision = status.revision;
+        let size_mib = spec.size_mib;
+        let required = status.mark;
+        let opened_as = status.opened_as;
         let damaged = status.with_damaged_blocks().collect();
         // The I/O limits are meant for the guest, so lift them while they would slow a restore.
         let limits = if status.fill.is_some() || status.reverting.is_some() {

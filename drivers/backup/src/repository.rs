@@ -149,7 +149,8 @@ impl Snapshot {
 
 impl Repository {
     pub async fn new(folder: &str, key: &str) -> Self {
-        let (place, progress) = (place(folder), Progress::default());
+        let place = place(folder);
+        let progress = Progress::default();
         // Ignore errors: if the backup folder is unreadable, the first restic command reports that.
         let hint = progress.watch(None, keys::hint(&place, key)).await.ok().and_then(io::Result::ok);
         Self {

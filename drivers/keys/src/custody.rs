@@ -263,7 +263,9 @@ impl Dealer {
     /// recovery code have changed, and any server does when its own share is lost. If two servers do it
     /// concurrently, one is refused. A server that has the current secret also erases its older shares here.
     pub async fn deal_if_due(&mut self, custody: &Custody, city: &dyn City) -> Result<(), Error> {
-        let (view, me, known) = (city.view(), city.me(), custody.secrets().clone());
+        let view = city.view();
+        let me = city.me();
+        let known = custody.secrets().clone();
         if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {
             custody.shares.erase_before(dealing)?;
         }
@@ -279,7 +281,8 @@ impl Dealer {
         };
         // If a server fails to store its share, retry without that server, but still return its error. The
         // retry uses a new secret, because the share may have been stored after all.
-        let (mut usable, mut outcome) = (view.clone(), Ok(()));
+        let mut usable = view.clone();
+        let mut outcome = Ok(());
         while let Some(plan) = Plan::of(&usable).filter(is_due) {
             let index =
                 self.attempts.iter().position(|attempt| attempt.plan == plan).unwrap_or(self.attempts.len());
@@ -289,7 +292,9 @@ impl Dealer {
             let Attempt { dealing, shares, .. } = &self.attempts[index];
             let mut sending = Vec::new();
             for (node, value) in shares {
-                let (node, generation, check) = (*node, dealing.generation, dealing.check);
+                let node = *node;
+                let generation = dealing.generation;
+                let check = dealing.check;
                 let sent = city.send_share(node, Share { generation, check, value: value.clone() });
                 sending.push(async move { sent.await.map_err(|why| (node, why)) });
             }

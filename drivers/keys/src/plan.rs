@@ -21,7 +21,8 @@ pub(crate) struct Plan {
 impl Plan {
     /// Plans a dealing. Returns `None` if the city has no recovery code, or too few of its servers are up.
     pub(crate) fn of(view: &View) -> Option<Self> {
-        let (recovery_key, current) = (view.keys.recovery_key?, view.keys.dealing.as_ref());
+        let recovery_key = view.keys.recovery_key?;
+        let current = view.keys.dealing.as_ref();
         if view.up.len() < servers_to_deal(view.members.len()) {
             return None;
         }

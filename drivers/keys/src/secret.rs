@@ -102,7 +102,8 @@ impl Secret {
     }
 
     pub(crate) fn wrap(&self, key: &Self, purpose: &str) -> Wrapped {
-        let (nonce, mut bytes) = (random::<NONCE_LEN>(), Zeroizing::new(key.0));
+        let nonce = random::<NONCE_LEN>();
+        let mut bytes = Zeroizing::new(key.0);
         let unique = Nonce::assume_unique_for_key(nonce);
         let tag = self.cipher().seal_in_place_separate_tag(unique, Aad::from(purpose), &mut *bytes);
         let tag = tag.expect("32 bytes are within the cipher's limit");
@@ -112,7 +113,8 @@ impl Secret {
     /// Unwraps a secret. Returns `None` if it is damaged, or was wrapped with another key or purpose.
     pub(crate) fn open(&self, wrapped: &[u8], purpose: &str) -> Option<Self> {
         let (nonce, rest) = wrapped.split_first_chunk::<NONCE_LEN>()?;
-        let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut bytes = Zeroizing::new(rest.to_vec());
         let opened = self.cipher().open_in_place(nonce, Aad::from(purpose), bytes.as_mut_slice()).ok()?;
         <[u8; 32]>::try_from(&*opened).ok().map(Self)
     }
@@ -126,7 +128,8 @@ impl Secret {
     }
 
     pub(crate) fn unseal(sealed: &Wrapped, seed: &[u8; 32]) -> Option<Self> {
-        let (own, (ephemeral, wrapped)) = (SigningKey::from_bytes(seed), sealed.0.split_first_chunk::<32>()?);
+        let own = SigningKey::from_bytes(seed);
+        let (ephemeral, wrapped) = sealed.0.split_first_chunk::<32>()?;
         agree(&own, ephemeral, ephemeral, own.verifying_key().as_bytes())?.open(wrapped, "city secret")
     }
 }

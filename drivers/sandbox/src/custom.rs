@@ -124,7 +124,8 @@ impl Sandboxes {
         // Use a separate directory for each call, because a terminal and a health check can start at the same
         // time.
         let own = tempfile::tempdir_in(&dir)?;
-        let (pid, log) = (own.path().join("exec.pid"), own.path().join("exec.log"));
+        let pid = own.path().join("exec.pid");
+        let log = own.path().join("exec.log");
         scp_host::file::write_private(&log, "")?;
         let mut command = self.runc_in(name)?;
         command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid);

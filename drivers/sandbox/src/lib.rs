@@ -128,8 +128,8 @@ impl Sandboxes {
     /// removed.
     pub fn has_other_limits(&self, sandbox: &Sandbox) -> bool {
         let Some(config) = self.config(&sandbox.name) else { return false };
-        let (has, wanted) =
-            (&config["linux"]["resources"], config::resources(sandbox.memory_mib, sandbox.vcpus));
+        let has = &config["linux"]["resources"];
+        let wanted = config::resources(sandbox.memory_mib, sandbox.vcpus);
         ["memory", "cpu"].iter().any(|limit| has[limit] != wanted[limit])
     }
 
@@ -308,8 +308,8 @@ impl Sandboxes {
         command.arg("exec").arg("--detach").arg("--pid-file").arg(&raw);
         command.arg("--user").arg(format!("{USER}:{USER}")).args(["--cwd", "/data", "--no-new-privs", name]);
         command.args(program).stdout(log.try_clone()?).stderr(log);
-        let (failure, pid) =
-            (format!("{} does not start", program.first().unwrap_or(&"nothing")), pid.to_owned());
+        let failure = format!("{} does not start", program.first().unwrap_or(&"nothing"));
+        let pid = pid.to_owned();
         let start = async move {
             if !status(&mut command).await?.success() {
                 return Err(io::Error::other(failure));

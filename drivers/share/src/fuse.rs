@@ -93,7 +93,8 @@ impl Daemon {
         if matches!(scp_host::patience::timeout(START_TIMEOUT, mounted).await, Ok(Ok(()))) {
             return Ok(());
         }
-        let (path, cause) = (self.mount_point.display(), daemon.last_log_line());
+        let path = self.mount_point.display();
+        let cause = daemon.last_log_line();
         Err(io::Error::other(format!("cannot mount {path}: {cause}")))
     }
 

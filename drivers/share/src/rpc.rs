@@ -66,7 +66,8 @@ impl Connection {
         let (requests, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         let changes = watch::Sender::new(HashSet::new());
-        let (shared, unanswered) = (waiting.clone(), changes.clone());
+        let shared = waiting.clone();
+        let unanswered = changes.clone();
         let task = tokio::spawn(async move {
             let (from, mut to) = tokio::io::split(stream);
             let send = async {
@@ -160,7 +161,8 @@ impl Connection {
         // connection for an earlier one.
         static NEXT_ID: std::sync::LazyLock<AtomicU32> = std::sync::LazyLock::new(|| crate::random().into());
         let xid = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let (cred, verf) = (opaque_auth::auth_unix(&rpc::auth_unix::default()), opaque_auth::default());
+        let cred = opaque_auth::auth_unix(&rpc::auth_unix::default());
+        let verf = opaque_auth::default();
         let call = rpc::call_body { rpcvers: rpc::RPC_VERSION_2, prog, vers, proc, cred, verf };
         let header = rpc_msg { xid, body: msg_body::CALL(call) };
         let length = header.packed_size() + size;
@@ -205,7 +207,8 @@ pub(crate) async fn receive(
     let mut reply = Vec::new();
     loop {
         let fragment = fragment_header { header: from.read_u32().await? };
-        let (start, end) = (reply.len(), reply.len() + fragment.fragment_length() as usize);
+        let start = reply.len();
+        let end = reply.len() + fragment.fragment_length() as usize;
         if end > REPLY_BYTES_MAX {
             return Err(io::Error::other("a reply is too long"));
         }

@@ -34,7 +34,8 @@ impl Buffer {
 
     /// Reads exactly `bytes` bytes, into memory that is not cleared first.
     pub async fn read_from(from: impl AsyncRead + Unpin, bytes: usize) -> io::Result<Self> {
-        let (mut buffer, mut from) = (Self::with_capacity(bytes), from.take(bytes as u64));
+        let mut buffer = Self::with_capacity(bytes);
+        let mut from = from.take(bytes as u64);
         while buffer.len() < bytes {
             if from.read_buf(&mut buffer.memory).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

@@ -169,7 +169,8 @@ impl Header {
 
     /// Returns the indexes of the region's parts (the units of dirty tracking) that these blocks touch.
     pub(crate) fn parts(&self, blocks: &Range<u64>) -> impl Iterator<Item = u8> + use<> {
-        let (region, part) = (self.region_blocks(), self.part_blocks());
+        let region = self.region_blocks();
+        let part = self.part_blocks();
         let first = blocks.start % region;
         (first / part..(first + blocks.end - blocks.start).div_ceil(part)).map(|part| part as u8)
     }
@@ -208,7 +209,8 @@ impl Header {
 
     /// The volume size for a file of this length: the inverse of [`Self::file_bytes`].
     pub(crate) fn size_in(&self, file_bytes: u64) -> u64 {
-        let (entries, data) = (GROUP_REGIONS * self.entries_bytes(), GROUP_REGIONS * self.region_bytes);
+        let entries = GROUP_REGIONS * self.entries_bytes();
+        let data = GROUP_REGIONS * self.region_bytes;
         let groups = file_bytes.saturating_sub(TABLE_END);
         groups / (entries + data) * data + (groups % (entries + data)).saturating_sub(entries)
     }

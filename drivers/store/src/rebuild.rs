@@ -44,7 +44,8 @@ impl<'a> Remains<'a> {
     /// Whether the data is encrypted with this cipher or is plain. `None` if every block looks random either
     /// way.
     pub fn is_encrypted_with(&self, cipher: &Cipher) -> Option<bool> {
-        let (mut block, mut has_data) = ([0; BLOCK], false);
+        let mut block = [0; BLOCK];
+        let mut has_data = false;
         let fingerprint = cipher.fingerprint().to_le_bytes();
         if self.file.read_exact_at(&mut block, 0).is_ok() && block.chunks(8).any(|chunk| chunk == fingerprint)
         {
@@ -54,8 +55,8 @@ impl<'a> Remains<'a> {
             (0..self.shape.table_pages()).map(|page| table_page(self.file, page)).collect();
         let regions = (0..self.shape.regions()).zip(pages.ok()?.concat());
         for (region, _) in regions.filter(|(_, summary)| *summary != Some(Summary::EMPTY)) {
-            let (mut entries, count) =
-                (vec![0; self.shape.entries_bytes() as usize], self.shape.region_blocks());
+            let mut entries = vec![0; self.shape.entries_bytes() as usize];
+            let count = self.shape.region_blocks();
             self.file.read_exact_at(&mut entries, self.shape.entries_offset(region)).ok()?;
             for (number, entry) in (region * count..).zip(Entry::decode(&entries, count as usize)) {
                 let read = self.file.read_exact_at(&mut block, self.shape.data_offset(number * BLOCK_BYTES));

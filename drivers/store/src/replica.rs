@@ -75,8 +75,8 @@ impl Snapshot {
         // can still change the digest of the last region.
         for index in bytes.start / unit..bytes.end.min(self.size_bytes()).div_ceil(unit) {
             if self.is_valid.get() && !self.digests.borrow().contains_key(&index) {
-                let (region, segments) =
-                    (store.region_digest(index).await?, store.segment_digests(index).await?);
+                let region = store.region_digest(index).await?;
+                let segments = store.segment_digests(index).await?;
                 // Keep the first digest, because only the first of several concurrent writes is sure to have
                 // seen the region unchanged.
                 self.digests.borrow_mut().entry(index).or_insert(Digests { region, segments });

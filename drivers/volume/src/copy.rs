@@ -171,7 +171,8 @@ impl Copies {
             let is_running = is_running && !matches!(files.verify(), Ok(None));
             let file = if is_running && Some(epoch) == newest { self.file_fact(volume) } else { None };
             let head = if is_running && Some(epoch) == newest { served(&self.paths, volume) } else { None };
-            let (serves, size_mib) = (head.map(|head| head.epoch), size >> 20);
+            let serves = head.map(|head| head.epoch);
+            let size_mib = size >> 20;
             Some(ReplicaFact {
                 volume,
                 epoch,
@@ -234,7 +235,8 @@ impl Copies {
         // older one.
         let note = self.paths.volume(order.volume).join("served");
         let found = sealed::read_number(&note).map_err(failed)?;
-        let (is_sealed, before) = (matches!(found, Found::Sealed(_)), Epoch(found.value().unwrap_or(0)));
+        let is_sealed = matches!(found, Found::Sealed(_));
+        let before = Epoch(found.value().unwrap_or(0));
         if let Some(head) = order.serves {
             if head.epoch < before {
                 return Err(fenced(before, head.epoch));
@@ -263,7 +265,8 @@ impl Copies {
 
     /// Checks the replica's file. A damaged one is kept as it is while the replica is in sync, and discarded once it is stale.
     async fn may_serve(&self, order: &EnsureReplica) -> io::Result<bool> {
-        let (volume, running) = (order.volume, self.paths.running(order.volume));
+        let volume = order.volume;
+        let running = self.paths.running(order.volume);
         let files = ReplicaFiles::new(&self.paths, volume, order.epoch);
         files.set_acceptance(order.accepted)?;
         if native::status(&self.paths, volume).is_some_and(|status| status.check < order.storage.check) {
@@ -331,7 +334,9 @@ impl Copies {
                 }
                 (half, DISK)
             } else {
-                let (copies, order, within) = (self.clone(), order.clone(), place.clone());
+                let copies = self.clone();
+                let order = order.clone();
+                let within = place.clone();
                 let create = move || {
                     native::block_on(async {
                         copies.create_store(&order, &within, order.size_mib << 20).await.map(drop)
@@ -356,8 +361,10 @@ impl Copies {
         if process::find(&pid).is_some() {
             return Ok(());
         }
-        let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
-        let (control, status) = (self.paths.copy_control(order.volume), self.paths.copy_status(order.volume));
+        let monitor = self.paths.copy_monitor(order.volume);
+        let socket = self.paths.copy_socket(order.volume);
+        let control = self.paths.copy_control(order.volume);
+        let status = self.paths.copy_status(order.volume);
         for left in [monitor, socket, control, status, running.join("serves")] {
             ignore_missing(fs::remove_file(left))?;
         }

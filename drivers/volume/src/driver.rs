@@ -221,9 +221,11 @@ impl Volumes {
 
     /// Forwards a head's status reports, and its exit.
     fn follow(&self, volume: ResourceId, epoch: Epoch) {
-        let (facts, socket) = (self.facts.clone(), self.paths().head_socket(volume));
+        let facts = self.facts.clone();
+        let socket = self.paths().head_socket(volume);
         let fact = move |run| Fact::Head(HeadFact { volume, epoch, run });
-        let (pid, paths) = (self.head_pid(volume), self.paths().clone());
+        let pid = self.head_pid(volume);
+        let paths = self.paths().clone();
         tokio::spawn(async move {
             let hear = |said: orders::Said| drop(facts.try_send(fact(HeadRun::Running(said.sync))));
             let _ = orders::follow(&socket, hear).await;
@@ -242,7 +244,8 @@ impl Volumes {
 
     /// Ensures that the gateway runs. All requests from other nodes come through it.
     pub async fn ensure_gate(&self) -> io::Result<()> {
-        let (run, socket) = (&self.paths().run, self.paths().gate_socket());
+        let run = &self.paths().run;
+        let socket = self.paths().gate_socket();
         let _turn = self.gate.lock().await;
         make_dir(run)?;
         let gate = Supervised::at(run.join("gate.pid"));
@@ -300,14 +303,16 @@ impl Volumes {
 
     /// Reads the facts of these replicas on another thread, because the disks may be slow or hang.
     async fn replica_facts(&self, volumes: Vec<ResourceId>) -> io::Result<Vec<Fact>> {
-        let (copies, away) = (self.copies.clone(), self.disks.away());
+        let copies = self.copies.clone();
+        let away = self.disks.away();
         let read = move || volumes.into_iter().map(|volume| copies.facts(volume, &away)).collect();
         let facts: io::Result<Vec<_>> = tokio::task::spawn_blocking(read).await?;
         Ok(facts?.into_iter().flatten().map(Fact::Replica).collect())
     }
 
     async fn ensure_head(&self, order: &EnsureHead) -> Result<Vec<Fact>, DriverError> {
-        let (volume, epoch) = (order.volume, order.epoch);
+        let volume = order.volume;
+        let epoch = order.epoch;
         let doing = format!("opening volume {volume}");
         let failed = |error: io::Error| disk_error(&doing, &error);
         let _turn = self.heads.read().await;
@@ -343,7 +348,8 @@ impl Volumes {
     }
 
     async fn start_head(&self, order: &EnsureHead) -> io::Result<()> {
-        let (volume, running) = (order.volume, self.paths().running(order.volume));
+        let volume = order.volume;
+        let running = self.paths().running(order.volume);
         make_dir(&running)?;
         let socket = self.paths().head_socket(volume);
         let is_successor = socket.exists() || order.is_waiting();

@@ -91,7 +91,8 @@ pub fn run(
         }
         [word, config] if word == driver::STORE => {
             let run = || {
-                let (runtime, config) = (runtime()?, serde_json::from_str(config)?);
+                let runtime = runtime()?;
+                let config = serde_json::from_str(config)?;
                 runtime.block_on(async { tokio::task::LocalSet::new().run_until(daemon::run(config)).await })
             };
             Some(run())

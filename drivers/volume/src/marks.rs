@@ -103,7 +103,8 @@ impl Session<'_> {
         if daemon != self.daemon || !copy::admits(self.paths, self.volume, self.head) {
             return Err(io::Error::other("the replica is no longer served to this head"));
         }
-        let (paths, volume) = (self.paths.clone(), self.volume);
+        let paths = self.paths.clone();
+        let volume = self.volume;
         let worked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let epoch = copy::epochs(&paths, volume)?.into_iter().max().ok_or(io::ErrorKind::NotFound)?;

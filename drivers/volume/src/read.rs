@@ -138,7 +138,8 @@ impl FrozenVolume {
 
     /// Lists the segments without reading data. `previous` may be any earlier result, or the default; it only saves requests.
     pub async fn segments(&self, previous: &SegmentMap) -> io::Result<SegmentMap> {
-        let (count, mut regions) = (self.size_bytes.div_ceil(REGION_BYTES), Vec::new());
+        let count = self.size_bytes.div_ceil(REGION_BYTES);
+        let mut regions = Vec::new();
         for first in (0..count).step_by(BATCH_REGIONS as usize) {
             let digests =
                 self.digests(Kind::RegionDigests, first, BATCH_REGIONS.min(count - first) as usize).await?;
@@ -184,7 +185,8 @@ impl FrozenVolume {
         if self.clip(offset, length) < length {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is not within the volume"));
         }
-        let (end, mut pieces) = (offset + length, Vec::new());
+        let end = offset + length;
+        let mut pieces = Vec::new();
         for from in (offset..end).step_by(PIECE_BYTES as usize) {
             pieces.push(self.read_piece(from, PIECE_BYTES.min(end - from)));
         }
@@ -207,7 +209,8 @@ impl FrozenVolume {
 
     /// Returns the size and a stream of the bytes from `offset` on.
     pub fn into_contents_from(self, offset: u64) -> (u64, Contents) {
-        let (length, zeros) = (self.clip(offset, u64::MAX), Bytes::from(vec![0; PIECE_BYTES as usize]));
+        let length = self.clip(offset, u64::MAX);
+        let zeros = Bytes::from(vec![0; PIECE_BYTES as usize]);
         let scan = Scan { frozen: self, offset, digests: Vec::new(), zeros };
         (length, Box::pin(stream::try_unfold(scan, Scan::next_piece)))
     }
@@ -224,7 +227,8 @@ struct Scan {
 
 impl Scan {
     async fn next_piece(mut self) -> io::Result<Option<(Bytes, Self)>> {
-        let (offset, skipped) = (self.offset / PIECE_BYTES * PIECE_BYTES, self.offset % PIECE_BYTES);
+        let offset = self.offset / PIECE_BYTES * PIECE_BYTES;
+        let skipped = self.offset % PIECE_BYTES;
         let length = self.frozen.clip(offset, PIECE_BYTES);
         if length <= skipped {
             return Ok(None);

@@ -145,7 +145,8 @@ pub(crate) struct ReplicaFiles {
 
 impl ReplicaFiles {
     pub(crate) fn new(paths: &Paths, volume: ResourceId, epoch: Epoch) -> Self {
-        let (dir, running) = (paths.copy(volume, epoch), paths.running(volume));
+        let dir = paths.copy(volume, epoch);
+        let running = paths.running(volume);
         Self { epoch, dir, running }
     }
 
@@ -160,7 +161,8 @@ impl ReplicaFiles {
 
     /// Checks a replica that no storage daemon has open. A file that has never been created is no defect.
     pub(crate) fn check(&self, required: Mark) -> io::Result<Option<Defect>> {
-        let (disk, stamp) = (file_in(&self.dir), read_stamp(&self.stamp_path())?);
+        let disk = file_in(&self.dir);
+        let stamp = read_stamp(&self.stamp_path())?;
         let Some(file) = found(fs::metadata(&disk))? else {
             let was_marked = stamp.is_some_and(|stamp| stamp.mark > Mark::EMPTY);
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));

@@ -54,8 +54,8 @@ pub fn open(paths: Paths, bases: PathBuf) -> Box<dyn ReplicaStore> {
 
 /// Runs a future that blocks on a disk, without occupying the threads that run Raft. Dropping the result cancels it.
 async fn off_runtime<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    let (runtime, (_alive, cancelled)) =
-        (tokio::runtime::Handle::current(), tokio::sync::oneshot::channel::<()>());
+    let runtime = tokio::runtime::Handle::current();
+    let (_alive, cancelled) = tokio::sync::oneshot::channel::<()>();
     let until_cancelled = Box::pin(async {
         tokio::select! {
             biased;
@@ -74,7 +74,8 @@ async fn off_runtime<T: Send + 'static>(work: impl Future<Output = T> + Send + '
 #[async_trait]
 impl ReplicaStore for Copies {
     async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError> {
-        let (copies, order) = (self.clone(), order.clone());
+        let copies = self.clone();
+        let order = order.clone();
         off_runtime(async move { Self::ensure(&copies, &order).await }).await
     }
 

@@ -100,8 +100,8 @@ impl VolumeWriter {
     pub(crate) async fn zero(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
         for offset in range.clone().step_by(scp_store::REGION_BYTES as usize) {
             self.wait_until(0).await?;
-            let (pipeline, length) =
-                (self.pipeline.clone(), scp_store::REGION_BYTES.min(range.end - offset) as u32);
+            let pipeline = self.pipeline.clone();
+            let length = scp_store::REGION_BYTES.min(range.end - offset) as u32;
             self.requests.spawn(async move { pipeline.call(Kind::Zero, offset, length, Bytes::new()).await });
         }
         Ok(())
@@ -115,7 +115,8 @@ impl VolumeWriter {
     }
 
     fn start(&mut self, kind: Kind, offset: u64, data: Bytes) {
-        let (pipeline, length) = (self.pipeline.clone(), data.len() as u32);
+        let pipeline = self.pipeline.clone();
+        let length = data.len() as u32;
         let payload = if kind.has_payload() { data } else { Bytes::new() };
         self.requests.spawn(async move { pipeline.call(kind, offset, length, payload).await });
     }

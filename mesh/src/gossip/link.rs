@@ -331,7 +331,8 @@ impl ChitchatTransport for CircleTransport {
             Circle::Cell(_) => CELL_BUDGET,
             Circle::CityWide => CITY_WIDE_BUDGET,
         });
-        let (router, circle) = (self.router.clone(), self.circle);
+        let router = self.router.clone();
+        let circle = self.circle;
         Ok(Box::new(CircleSocket { router, circle, queue, budget, next: Instant::now(), packer: packer() }))
     }
 }

@@ -225,7 +225,8 @@ impl RosterPosition {
         let cell = roster.cell_of(us);
         let speaks = !cell.is_whole_city() && roster.ambassadors(cell).contains(&us);
         let corresponds = speaks || (!cell.is_whole_city() && roster.voters.contains(&us));
-        let (mut correspondents, mut ambassadors) = (Vec::new(), BTreeSet::new());
+        let mut correspondents = Vec::new();
+        let mut ambassadors = BTreeSet::new();
         if corresponds {
             correspondents = roster.correspondents().into_iter().collect();
             ambassadors = roster.cells().into_iter().flat_map(|cell| roster.ambassadors(cell)).collect();
@@ -264,7 +265,8 @@ struct Task {
 
 impl Task {
     async fn run(mut self) {
-        let (router, shared) = (self.router.clone(), self.shared.clone());
+        let router = self.router.clone();
+        let shared = self.shared.clone();
         tokio::select! {
             () = router.run() => {}
             () = self.follow() => {}

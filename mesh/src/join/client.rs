@@ -159,7 +159,8 @@ impl<'a> Session<'a> {
             protocol: self.config.profile.protocol,
             mesh_address: self.config.profile.mesh_address,
         };
-        let (began, began_at) = (self.config.clock.now(), Instant::now());
+        let began = self.config.clock.now();
+        let began_at = Instant::now();
         let said = self.ask(&ask, EXAMINE_TIMEOUT).await;
         let unreachable = |why| JoinError::Unreachable { address: self.config.address, why };
         match said.map_err(unreachable)?? {

@@ -47,7 +47,8 @@ impl Observer {
         if ask.subjects.len() > SUBJECTS_MAX {
             return Err(invalid(format!("at most {SUBJECTS_MAX} nodes in one question")));
         }
-        let (senses, now) = (self.shared.senses(), self.shared.now());
+        let senses = self.shared.senses();
+        let now = self.shared.now();
         let silences_ms = ask.subjects.iter().map(|subject| senses.judge(*subject, now)).collect();
         let report = scp_codec::encode(VERSION, &SilenceReport { silences_ms });
         report.map(Bytes::from).map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))

@@ -147,7 +147,8 @@ struct Senses {
 
 impl Senses {
     fn new() -> Self {
-        let (hearing, inquiry) = (Hearing::default(), Inquiry::default());
+        let hearing = Hearing::default();
+        let inquiry = Inquiry::default();
         Self { own: OwnTime::new(0), hearing, inquiry, stalls: Stalls::default(), spoke: BTreeMap::new() }
     }
 
@@ -217,7 +218,8 @@ impl Observer {
     /// On the leader: milliseconds for which our probes of `peer` have been unanswered, excluding time for
     /// which we were stalled. Returns `None` if no probe is open, or we are stalled right now.
     pub fn silence(&self, peer: NodeId) -> Option<u64> {
-        let (senses, now) = (self.shared.senses(), self.shared.now());
+        let senses = self.shared.senses();
+        let now = self.shared.now();
         senses.inquiry.silence(peer, now).filter(|_| senses.own.lateness(now) == 0)
     }
 
@@ -229,14 +231,16 @@ impl Observer {
     /// Milliseconds since a message of `peer` actually arrived; `None` if never. Shows whether a node that
     /// was declared dead is back.
     pub fn last_heard(&self, peer: NodeId) -> Option<u64> {
-        let (senses, now) = (self.shared.senses(), self.shared.now());
+        let senses = self.shared.senses();
+        let now = self.shared.now();
         senses.spoke.get(&peer).map(|at| now.saturating_sub(*at))
     }
 
     /// On the leader: every node with an unanswered probe, and that probe's age in milliseconds. Empty while
     /// our own loop is stalled.
     pub fn silences(&self) -> Vec<(NodeId, u64)> {
-        let (senses, now) = (self.shared.senses(), self.shared.now());
+        let senses = self.shared.senses();
+        let now = self.shared.now();
         if senses.own.lateness(now) > 0 { vec![] } else { senses.inquiry.silences(now) }
     }
 

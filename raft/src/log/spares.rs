@@ -79,7 +79,8 @@ impl Spares {
             };
         }
         if self.ready.is_empty() {
-            let (disk, segment_bytes) = (self.disk.clone(), self.segment_bytes);
+            let disk = self.disk.clone();
+            let segment_bytes = self.segment_bytes;
             let (put, get) = mpsc::sync_channel(1);
             let work = move || {
                 // If there is no receiver, the writer has ended and does not need the spare.

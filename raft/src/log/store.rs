@@ -162,7 +162,8 @@ impl Log {
             let at = Position { term, leader: node, index: last.map_or(0, |last| last.index + 1) };
             let all = BTreeSet::from([node]);
             let content = Content::Members(Members { voters: vec![all.clone()], all });
-            let (entry, vote) = (LogEntry { at, content }, Ballot { term, candidate: node, won: false });
+            let entry = LogEntry { at, content };
+            let vote = Ballot { term, candidate: node, won: false };
             memory.vote = Some(vote.into());
             memory.push(entry.clone().into());
             vec![Record::Vote(vote), Record::Entry(entry)]

@@ -31,7 +31,8 @@ fn the_same_commands_give_the_same_answers_and_snapshots(
     make: &impl Fn() -> Box<dyn Machine>,
     commands: &[Vec<u8>],
 ) {
-    let (mut one, mut other) = (make(), make());
+    let mut one = make();
+    let mut other = make();
     assert_eq!(feed(&mut *one, commands, 1), feed(&mut *other, commands, 1));
     assert_eq!(bytes(&*one.snapshot()), bytes(&*other.snapshot()));
 }

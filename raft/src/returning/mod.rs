@@ -130,7 +130,8 @@ impl Returning {
             Err(error) => return Err(error),
         };
         let memory = Memory { confirmed, is_copy: config.is_copy || is_known, ..Memory::default() };
-        let (standing, is_held) = (watch::Sender::new(Standing::Asking), watch::Sender::new(config.is_held));
+        let standing = watch::Sender::new(Standing::Asking);
+        let is_held = watch::Sender::new(config.is_held);
         Ok(Self { disk, standing, is_held, memory: Mutex::new(memory) })
     }
 
@@ -280,7 +281,8 @@ pub(crate) async fn settle(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
 /// Returns the peers that may still list this node's log as outdated.
 async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
     let began = Instant::now();
-    let (me, returning) = (inner.parts.config.node, &inner.parts.returning);
+    let me = inner.parts.config.node;
+    let returning = &inner.parts.returning;
     let mut others = BTreeSet::new();
     // The log position that this node once acknowledged but has lost. Once known, it is sent with each
     // request, or the peers would assume that this node's log is complete.
@@ -318,7 +320,8 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
             Verdict::TakesPart => false,
         };
         if is_short {
-            let (has, confirmed) = (own.map_or(0, |at| at.index), case.missing().map(|at| at.index));
+            let has = own.map_or(0, |at| at.index);
+            let confirmed = case.missing().map(|at| at.index);
             returning.note_old_copy(OldCopy { node: me, has, confirmed, is_level: false });
             // Tell the peers, because not all of them can detect the outdated log themselves, and any of them
             // may serve the city's status.
@@ -378,7 +381,8 @@ async fn catch_up(inner: &Arc<Inner>, last: Option<Position>) {
         }
         sleep(PAUSE).await;
     }
-    let (me, returning) = (inner.parts.config.node, &inner.parts.returning);
+    let me = inner.parts.config.node;
+    let returning = &inner.parts.returning;
     let disk = returning.disk.clone();
     let forgotten = move || disk.remove(OLD_COPY_FILE).and_then(|()| disk.sync_dir());
     if let Ok(Err(error)) = inner.parts.applier.worker().run(forgotten).await {

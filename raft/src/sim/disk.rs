@@ -337,7 +337,8 @@ impl Disk for MemDisk {
     fn place(&self) -> Executor {
         let disk = self.clone();
         Executor::Task(Arc::new(move || {
-            let (mut stalled, delay) = (disk.stalled.subscribe(), disk.lock().delay);
+            let mut stalled = disk.stalled.subscribe();
+            let delay = disk.lock().delay;
             Box::pin(async move {
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;

@@ -128,7 +128,8 @@ impl Network for Port {
             let target = state.nodes.get(&peer).cloned().ok_or_else(|| unreachable("it is not there"))?;
             (target, state.latency)
         };
-        let (switch, node) = (self.switch.clone(), self.node);
+        let switch = self.switch.clone();
+        let node = self.node;
         let lost = std::future::pending::<Bytes>();
         // Use a separate task, so that a delivered request is handled even if the caller gives up.
         let answer = tokio::spawn(async move {

@@ -90,7 +90,9 @@ fn url(engine: Engine, binding: &Binding) -> String {
 
 fn service(state: &State, engine: Engine, binding: &Binding) -> Value {
     let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::Database, id: binding.database }));
-    let (name, label, port) = (name.map(|name| name.as_str()), label(engine), engine.port());
+    let name = name.map(|name| name.as_str());
+    let label = label(engine);
+    let port = engine.port();
     let Binding { user, password, schema, .. } = binding;
     json!({
         "name": name,

@@ -195,7 +195,8 @@ impl Builder<'_> {
     /// range that conflicts with the servers' network or an external network. Connected subnets take
     /// precedence over routes.
     fn add_inner_ranges(&mut self, domain: &Domain) {
-        let (state, networks) = (self.state, &domain.networks);
+        let state = self.state;
+        let networks = &domain.networks;
         let is_connected = |range| {
             networks.iter().flat_map(|id| state.subnets_of(*id)).any(|subnet| subnet.range.covers(range))
         };
@@ -314,7 +315,8 @@ impl Builder<'_> {
         let state = self.state;
         let subnets = state.subnets_of(network);
         let subnets = subnets.filter_map(|subnet| {
-            let (is_routed, options) = (state.is_routed(subnet), subnet.options.clone());
+            let is_routed = state.is_routed(subnet);
+            let options = subnet.options.clone();
             Some(Subnet { range: subnet.range, gateway: subnet.gateway?, is_routed, options })
         });
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
@@ -334,7 +336,8 @@ impl Builder<'_> {
             let Some(address) = volume.share.and_then(Share::open_address).map(IpAddr::V4) else {
                 continue;
             };
-            let (first_port, last_port) = (NFS_PORT, NFS_PORT + 1);
+            let first_port = NFS_PORT;
+            let last_port = NFS_PORT + 1;
             segment.services.push(Service { address, first_port, last_port, outside: BTreeSet::new() });
             let name = Name::new(format!("{}.share", resource.name));
             self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
@@ -360,7 +363,8 @@ impl Builder<'_> {
         }
         self.router.names.push(DnsName { name, addresses: addresses.clone() });
         if state.router_at(resource.id).is_some() {
-            let (first_port, last_port) = (DNS_PORT, DNS_PORT);
+            let first_port = DNS_PORT;
+            let last_port = DNS_PORT;
             let service = |address| Service { address, first_port, last_port, outside: BTreeSet::new() };
             segment.services.extend(addresses.iter().copied().map(service));
         }

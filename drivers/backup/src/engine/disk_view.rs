@@ -56,7 +56,8 @@ impl Extent {
         let end = self.offset + self.length;
         let blocks =
             (self.offset - self.offset % BLOCK_BYTES..end).step_by(BLOCK_BYTES as usize).map(|block| {
-                let (from, to) = (block.max(self.offset), end.min(block + BLOCK_BYTES));
+                let from = block.max(self.offset);
+                let to = end.min(block + BLOCK_BYTES);
                 let within = |start: u64| (from - start) as usize..(to - start) as usize;
                 (block, within(block), within(self.offset))
             });

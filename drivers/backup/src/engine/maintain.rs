@@ -138,7 +138,8 @@ impl Repository {
     /// Returns those of `snapshots` that need data missing from the index, or whose directories are damaged.
     /// Reads only directories.
     pub async fn broken_snapshots(&self, snapshots: &[Digest]) -> Result<Vec<Digest>> {
-        let (mut groups, mut broken) = (snapshots.chunks(IDS_MAX).collect::<Vec<_>>(), Vec::new());
+        let mut groups = snapshots.chunks(IDS_MAX).collect::<Vec<_>>();
+        let mut broken = Vec::new();
         // restic stops at the first missing blob without naming its snapshot, so bisect each set of snapshots that fails.
         while let Some(group) = groups.pop() {
             let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
@@ -166,7 +167,8 @@ impl Repository {
     /// Hides a corrupt file from restic without destroying it, because most of a pack is usually intact. In an S3
     /// bucket or a partner city, deleting the file does that, because they retain deleted files for the lock period.
     async fn quarantine(&self, file: RepositoryFile, relayed: Option<&dyn Storage>) -> Result<()> {
-        let (from, to) = (file.to_string(), format!("{}/damaged-{}", self.name, file.name));
+        let from = file.to_string();
+        let to = format!("{}/damaged-{}", self.name, file.name);
         match &*self.target.access.backend {
             Backend::Folder(path) => folder::run_in(path, &["mv", &from, &to]).await.map(drop),
             Backend::Sftp(sftp) => sftp.run(&format!("rename {from} {to}")).await.map(drop),

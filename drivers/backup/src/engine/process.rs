@@ -66,7 +66,8 @@ impl Process {
 
     /// Waits for restic as long as it makes progress. Call it at most once.
     pub(super) async fn finish(&mut self) -> Result<Exit> {
-        let (progress, pid) = (Progress::default(), self.child.id());
+        let progress = Progress::default();
+        let pid = self.child.id();
         let exit = progress.watch(pid, self.wait()).await;
         Ok(exit.map_err(|_| self.give_up())??)
     }

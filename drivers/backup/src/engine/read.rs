@@ -158,7 +158,8 @@ impl Reader {
         T: Send + 'static,
         F: FnOnce(PathBuf) -> io::Result<T> + Clone + Send + 'static,
     {
-        let (mount, first) = (Arc::clone(&*self.mount.lock().await), work.clone());
+        let mount = Arc::clone(&*self.mount.lock().await);
+        let first = work.clone();
         if let Ok(value) = mount.run(snapshot, first).await? {
             return Ok(value);
         }
@@ -303,7 +304,8 @@ impl Backup {
 impl Piece {
     /// The part of a segment that lies in a range of its volume.
     fn of_segment(volume: ResourceId, map: &VolumeMap, segment: Part, wanted: Range<u64>) -> Option<Self> {
-        let (base, file_bytes) = (segment.index * SEGMENT_BYTES, map.segment_bytes(segment.index));
+        let base = segment.index * SEGMENT_BYTES;
+        let file_bytes = map.segment_bytes(segment.index);
         let range = wanted.start.saturating_sub(base)..wanted.end.saturating_sub(base).min(file_bytes);
         (!range.is_empty()).then(|| Self { path: segment_path(volume, segment), file_bytes, range, base })
     }

@@ -59,12 +59,14 @@ impl Repository {
             Arc::new(spawn_blocking(move || tree.with_manifest_file()).await.map_err(io::Error::from)??);
         let before = options.read_bytes.load(Ordering::Relaxed);
         let mut exit = self.back_up(&tree, options, options.parent).await?;
-        let (mut doubtful, mut added_bytes) = (None, 0);
+        let mut doubtful = None;
+        let mut added_bytes = 0;
         if exit.code == Some(EXIT_WITH_WARNINGS) {
             // The snapshot may be incomplete. A second pass reads whatever it lacks, and must end without
             // warnings.
             let (snapshot, added) = self.summary(&exit).await?;
-            (doubtful, added_bytes) = (Some(snapshot), added);
+            doubtful = Some(snapshot);
+            added_bytes = added;
             exit = self.back_up(&tree, options, doubtful).await?;
         }
         let (snapshot, added) = self.summary(&exit.success()?).await?;
@@ -72,7 +74,8 @@ impl Repository {
             tracing::warn!(%error, repository = %self.path, "a superseded snapshot was not forgotten");
         }
         for (volume, map) in &tree.manifest().volumes {
-            let (path, map) = (self.map_path(*volume), map.clone());
+            let path = self.map_path(*volume);
+            let map = map.clone();
             // Cache the volume's segment map. Errors are ignored, because the next backup can read the map
             // from the snapshot's manifest.
             let _ = spawn_blocking(move || write_map(&path, &map)).await;
@@ -88,7 +91,8 @@ impl Repository {
         options: &SaveOptions,
         mut parent: Option<Digest>,
     ) -> Result<Exit> {
-        let (mut has_created, mut has_unlocked) = (false, false);
+        let mut has_created = false;
+        let mut has_unlocked = false;
         loop {
             let exit = self.back_up_once(tree, options, parent).await?;
             if matches!(exit.code, Some(0 | EXIT_WITH_WARNINGS)) {
@@ -100,7 +104,8 @@ impl Repository {
                 Error::Missing if !has_created => {
                     self.target.confirm(Intent::Read).await?;
                     self.create_if_missing().await?;
-                    (has_created, parent) = (true, None);
+                    has_created = true;
+                    parent = None;
                 }
                 Error::Busy(_) if !has_unlocked => {
                     self.remove_stale_locks().await?;
@@ -154,7 +159,8 @@ impl Repository {
 
     /// Expands a short snapshot id from the file names in restic's cache, which avoids running restic.
     fn cached_snapshot(&self, prefix: &str) -> Option<Digest> {
-        let (cache, shard) = (self.cache(), prefix.get(..2)?);
+        let cache = self.cache();
+        let shard = prefix.get(..2)?;
         let shards =
             file::names(&cache).ok()?.into_iter().map(|name| cache.join(name).join("snapshots").join(shard));
         only_match(shards.flat_map(|shard| file::parsed_names::<Digest>(&shard).unwrap_or_default()), prefix)

@@ -115,7 +115,8 @@ impl Sftp {
     pub(super) async fn free_bytes(&self) -> Option<u64> {
         let table = self.run("df").await.ok()?;
         let mut kib = table.lines().next_back()?.split_whitespace().map(|word| word.parse::<u64>().ok());
-        let (size, available) = (kib.next()??, kib.nth(1)??);
+        let size = kib.next()??;
+        let available = kib.nth(1)??;
         (size > 0).then_some(available.saturating_mul(1024))
     }
 }

@@ -58,7 +58,8 @@ impl Target {
             folder::inspect_folder(path).await?;
         }
         let unknown = Self::new(access, Digest::default());
-        let (city, recovery) = (unknown.city(city_password), unknown.recovery());
+        let city = unknown.city(city_password);
+        let recovery = unknown.recovery();
         // The `recovery` repository marks a target as initialized. It is created last, so an interrupted call can be repeated.
         let id = match recovery.id(Intent::Read).await {
             Err(Error::Missing) => None,

@@ -132,7 +132,8 @@ impl Tree {
         if !is_valid_path(path) {
             return Err(invalid());
         }
-        let (mut at, existing) = (0, self.nodes.len());
+        let mut at = 0;
+        let existing = self.nodes.len();
         for name in path.split('/') {
             let next = self.nodes.len();
             let Node::Directory(children) = &mut self.nodes[at] else { return Err(invalid()) };
@@ -214,7 +215,8 @@ impl Tree {
                 Some(Contents { path: path.clone(), size: stat.size, stream: open() })
             }
             (Node::Volume { id, map, source }, Entry::Segment(_, index)) => {
-                let (source, size) = (source.clone(), map.segment_bytes(index));
+                let source = source.clone();
+                let size = map.segment_bytes(index);
                 let stream = stream::once(async move { source.read(index * SEGMENT_BYTES, size).await });
                 Some(Contents { path: segment_path(*id, map.segment(index)?), size, stream: stream.boxed() })
             }

@@ -165,7 +165,8 @@ impl OpenFile {
             let Some(read) = self.reads.recv().await else { return Ok(()) };
             self.first = Some(read);
         }
-        let (mut position, mut piece) = (0, next_piece(contents, 0).await?);
+        let mut position = 0;
+        let mut piece = next_piece(contents, 0).await?;
         loop {
             let read = match self.first.take() {
                 None => self.reads.recv().await,

@@ -72,7 +72,8 @@ impl PartnerStorage {
 
     /// Returns the file's size, and the first part of the range.
     async fn read_part(self, file: RepositoryFile, range: Range<u64>) -> Result<Option<(u64, Bytes)>> {
-        let (offset, length) = (range.start, range.end.saturating_sub(range.start).min(PART_BYTES));
+        let offset = range.start;
+        let length = range.end.saturating_sub(range.start).min(PART_BYTES);
         match self.send(RepositoryRequest::Read { file, view: self.view, offset, length }).await? {
             RepositoryReply::Part { size, bytes }
                 if bytes.len() as u64 == length.min(size.saturating_sub(offset)) =>
@@ -108,7 +109,8 @@ impl Storage for PartnerStorage {
 
     async fn read(&self, file: RepositoryFile, range: Range<u64>) -> Result<Option<Contents>> {
         let Some((size, first)) = self.clone().read_part(file, range.clone()).await? else { return Ok(None) };
-        let (storage, end) = (self.clone(), range.end.min(size));
+        let storage = self.clone();
+        let end = range.end.min(size);
         let offsets = (range.start..end).step_by(CHUNK_BYTES).skip(1);
         let reads =
             stream::iter(offsets).map(move |offset| spawn(storage.clone().read_part(file, offset..end)));
@@ -123,7 +125,9 @@ impl Storage for PartnerStorage {
         if self.view != View::Current {
             return read_only(file);
         }
-        let (mut offset, mut buffer, mut staging) = (0, Vec::<u8>::new(), FuturesUnordered::new());
+        let mut offset = 0;
+        let mut buffer = Vec::<u8>::new();
+        let mut staging = FuturesUnordered::new();
         while let Some(mut chunk) = chunks.try_next().await? {
             while buffer.len() + chunk.len() > CHUNK_BYTES {
                 let fitting = chunk.split_to(CHUNK_BYTES - buffer.len());

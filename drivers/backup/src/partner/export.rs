@@ -33,7 +33,8 @@ pub fn unpack(
         ));
     }
     make_private_dir(folder)?;
-    let (mut archive, mut limit) = (tar::Archive::new(export), as_of);
+    let mut archive = tar::Archive::new(export);
+    let mut limit = as_of;
     let mut repositories = vec![RepositoryName::Recovery];
     for entry in archive.entries()?.raw(true) {
         let mut entry = entry.map_err(|error| invalid(&format!("cannot be read ({error})")))?;

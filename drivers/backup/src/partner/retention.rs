@@ -125,7 +125,8 @@ impl Expiry<'_> {
         let mut markers = names(&dir.join(HIDDEN))?;
         markers.sort_unstable();
         for name in markers.iter().rev() {
-            let (marker, file) = (dir.join(HIDDEN).join(name), dir.join(name.replace('-', "/")));
+            let marker = dir.join(HIDDEN).join(name);
+            let file = dir.join(name.replace('-', "/"));
             let lock_s = modified_at(&file)?.map_or(retention.lock_s, |at| retention.lock_s_of(at));
             self.when_older(&marker, lock_s, |used| {
                 remove(&file, used)?;

@@ -124,7 +124,8 @@ impl<'a> HostedTarget<'a> {
         view: View,
         after: Option<Digest>,
     ) -> io::Result<RepositoryReply> {
-        let (dir, mut page) = (self.dir(repository).join(kind.path()), Vec::<Digest>::new());
+        let dir = self.dir(repository).join(kind.path());
+        let mut page = Vec::<Digest>::new();
         let dirs: Vec<PathBuf> = match kind {
             FileKind::Config => {
                 let files = Vec::from_iter(self.entry(repository.config(), view)?);
@@ -199,7 +200,8 @@ impl<'a> HostedTarget<'a> {
     }
 
     fn stage(&self, part: &FilePart, used: &mut u64) -> io::Result<File> {
-        let (file, end) = (part.file, part.offset.saturating_add(part.bytes.len() as u64));
+        let file = part.file;
+        let end = part.offset.saturating_add(part.bytes.len() as u64);
         if part.bytes.len() > CHUNK_BYTES || end > FILE_BYTES_MAX {
             return Err(refused(format!(
                 "a part has at most {CHUNK_BYTES} bytes, and a file {FILE_BYTES_MAX}"
@@ -238,7 +240,8 @@ impl<'a> HostedTarget<'a> {
         if file.kind != FileKind::Lock || end > BLOCK_BYTES {
             return Ok(false);
         }
-        let (dir, locks) = (self.dir(file.repository), FileKind::Lock.path());
+        let dir = self.dir(file.repository);
+        let locks = FileKind::Lock.path();
         let staged = names(&dir.join(STAGED))?.iter().filter(|name| name.starts_with(locks)).count();
         Ok(self.path(file.repository.config()).try_exists()?
             && staged + names(&dir.join(locks))?.len() < EXEMPT_LOCKS_MAX)
@@ -259,8 +262,10 @@ impl<'a> HostedTarget<'a> {
     }
 
     fn commit(&self, part: &FilePart, used: &mut u64) -> io::Result<()> {
-        let (file, path) = (part.file, self.path(part.file));
-        let (dir, staged_path) = (path.parent().unwrap_or(&self.root), self.path_in(STAGED, file));
+        let file = part.file;
+        let path = self.path(part.file);
+        let dir = path.parent().unwrap_or(&self.root);
+        let staged_path = self.path_in(STAGED, file);
         let is_config = file.kind == FileKind::Config;
         let expected = if is_config { Digest(Sha256::digest(&part.bytes).into()) } else { file.name };
         match found(digest_of(&path))? {

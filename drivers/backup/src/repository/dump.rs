@@ -79,7 +79,8 @@ impl Reader {
             let read =
                 self.dump.repository.progress.watch(attempt.child.id(), attempt.read_from(self.delivered));
             if let Some(piece) = read.await.map_err(io::Error::other)?? {
-                (self.delivered, self.attempt) = (attempt.position, Some(attempt));
+                self.delivered = attempt.position;
+                self.attempt = Some(attempt);
                 return Ok(Some(piece));
             }
             let output = program::wait(attempt.child, Limit::PROGRESS).await?;

@@ -66,7 +66,8 @@ impl Repository {
     }
 
     async fn contents(self, engine: engine::Repository, saved: SavedVolume) -> Result<ByteStream> {
-        let (snapshot, all) = (saved.id.to_string(), self.snapshots(None).await?);
+        let snapshot = saved.id.to_string();
+        let all = self.snapshots(None).await?;
         if all.iter().any(|stored| stored.id == snapshot && stored.image_name().is_some()) {
             return Ok(Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) }
                 .into_stream()
@@ -86,10 +87,12 @@ async fn read_back(engine: &engine::Repository, snapshot: Digest, volume: Resour
 }
 
 fn with_holes(backup: &Backup, saved: &SavedVolume) -> Result<ByteStream> {
-    let (zeros, mut position) = (Bytes::from(vec![0; ZEROS_BYTES]), 0_u64);
+    let zeros = Bytes::from(vec![0; ZEROS_BYTES]);
+    let mut position = 0_u64;
     let extents = backup.volume(saved.volume, 0)?.chain(stream::iter([Ok((saved.size_bytes, Bytes::new()))]));
     let pieces = extents.map_err(io::Error::other).map_ok(move |(offset, bytes)| {
-        let (starts, zeros) = ((position..offset).step_by(ZEROS_BYTES), zeros.clone());
+        let starts = (position..offset).step_by(ZEROS_BYTES);
+        let zeros = zeros.clone();
         position = offset + bytes.len() as u64;
         let hole = starts.map(move |at| zeros.slice(..ZEROS_BYTES.min((offset - at) as usize)));
         stream::iter(hole.chain((!bytes.is_empty()).then_some(bytes)).map(io::Result::Ok))

@@ -174,9 +174,11 @@ impl Bucket {
         let url = request.file.map_or_else(|| Ok(self.address.base_url().clone()), |file| self.url(file))?;
         let query = request.query.iter().map(|(name, value)| (*name, value.as_str()));
         let headers = request.headers.iter().map(|(name, value)| (*name, value.as_str()));
-        let (key, secret, region) =
-            (self.credentials.key(), self.credentials.secret(), self.address.region());
-        let (now, method) = (OffsetDateTime::now_utc(), request.method);
+        let key = self.credentials.key();
+        let secret = self.credentials.secret();
+        let region = self.address.region();
+        let now = OffsetDateTime::now_utc();
+        let method = request.method;
         let url =
             sign(&now, method, url, key, secret, None, region, SIGNATURE_VALID_S, query, headers.clone());
         let mut signed = self.http.request(method.to_str().parse::<reqwest::Method>().map_err(failed)?, url);

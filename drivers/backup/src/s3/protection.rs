@@ -120,7 +120,8 @@ impl Bucket {
     ) -> Result<u64> {
         let objects = self.objects(&format!("{repository}/{}", kind.path()), Scope::AllVersions);
         let removals = objects.map_ok(|object| self.remove_object(object, now, wait_s));
-        let (mut removals, mut remaining) = (removals.try_buffer_unordered(REQUESTS_IN_FLIGHT).boxed(), 0);
+        let mut removals = removals.try_buffer_unordered(REQUESTS_IN_FLIGHT).boxed();
+        let mut remaining = 0;
         while let Some(remains) = removals.try_next().await? {
             remaining += u64::from(remains);
         }

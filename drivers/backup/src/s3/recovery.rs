@@ -38,8 +38,8 @@ impl Bucket {
 
     /// Destroys the keys of a repository that has never had another file.
     pub(crate) async fn remove_unused_keys(&self, repository: RepositoryName) -> Result<()> {
-        let (mut objects, mut keys) =
-            (self.objects(&format!("{repository}/"), Scope::AllVersions), Vec::new());
+        let mut objects = self.objects(&format!("{repository}/"), Scope::AllVersions);
+        let mut keys = Vec::new();
         while let Some(object) = objects.try_next().await? {
             if object.file.kind != FileKind::Key {
                 return Ok(());
@@ -128,7 +128,9 @@ impl Storage for History {
     async fn read(&self, file: RepositoryFile, range: Range<u64>) -> Result<Option<Contents>> {
         let Some(object) = self.bucket.object(file).await? else { return Ok(None) };
         let Some(version) = visible(&object, self.to) else { return Ok(None) };
-        let (size, start, end) = (version.size, range.start, range.end.min(version.size));
+        let size = version.size;
+        let start = range.start;
+        let end = range.end.min(version.size);
         if start >= end {
             return Ok(Some(Contents { size, chunks: stream::empty().boxed() }));
         }

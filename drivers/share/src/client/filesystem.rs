@@ -278,7 +278,8 @@ impl Filesystem for Mount {
         target: &Path,
         reply: ReplyEntry,
     ) {
-        let (name, target) = (name(parent, child), target.as_os_str().as_bytes().to_vec());
+        let name = name(parent, child);
+        let target = target.as_os_str().as_bytes().to_vec();
         spawn!(self, request, reply, |share, caller| share.symlink(&name, target).await, |entry| {
             answer_entry(&share, caller, name, entry, reply)
         });
@@ -314,7 +315,8 @@ impl Filesystem for Mount {
         if flags != 0 {
             return reply.error(libc::EINVAL);
         }
-        let (from, to) = (name(parent, child), name(new_parent, new_child));
+        let from = name(parent, child);
+        let to = name(new_parent, new_child);
         spawn!(self, request, reply, |share, caller| share.rename(&from, &to).await, |()| reply.ok());
     }
 
@@ -462,7 +464,8 @@ impl Filesystem for Mount {
         let is_mapped = write_flags & consts::FUSE_WRITE_CACHE != 0;
         let offset = (is_mapped || flags & libc::O_APPEND == 0).then_some(offset as u64);
         let is_urgent = is_mapped || flags & (libc::O_DSYNC | libc::O_DIRECT) != 0;
-        let (write, length) = (Write { descriptor, offset, bytes: data.to_vec() }, data.len() as u32);
+        let write = Write { descriptor, offset, bytes: data.to_vec() };
+        let length = data.len() as u32;
         spawn!(self, request, reply, |share, caller| share.write(inode, write, is_urgent).await, |()| {
             reply.written(length)
         });

@@ -94,7 +94,8 @@ impl Inodes {
 
     /// Registers an open file, and returns its descriptor number.
     pub fn open(&mut self, inode: u64, may_write: bool) -> u64 {
-        let (open, known) = (self.open.entry(inode).or_default(), self.known.get(&inode));
+        let open = self.open.entry(inode).or_default();
+        let known = self.known.get(&inode);
         open.count += 1;
         open.handle = known.map(|known| known.handle.clone());
         open.is_written |= may_write;

@@ -36,7 +36,8 @@ pub fn run(config: Config) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let cache = cache::Cache::new(sizes::Sizes::start(config.daemon.mount_point.clone())?);
     let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket), cache);
-    let (kernel, keeper) = (share.cache.kernel.clone(), share.clone());
+    let kernel = share.cache.kernel.clone();
+    let keeper = share.clone();
     runtime.spawn(async move { keeper.locks.keep().await });
     // Mount without `default_permissions`: every caller counts as the owner.
     config.daemon.serve(

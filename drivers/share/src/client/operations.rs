@@ -85,7 +85,8 @@ fn copy(place: &diropargs3<'_>) -> diropargs3<'static> {
 
 impl Share {
     pub fn new(nfs: Nfs, cache: Cache) -> Arc<Self> {
-        let (nfs, budget) = (Arc::new(nfs), Budget::default());
+        let nfs = Arc::new(nfs);
+        let budget = Budget::default();
         let locks = Locks::new(nfs.clone());
         Arc::new_cyclic(|me| Self { nfs, inodes: Mutex::default(), locks, cache, budget, me: me.clone() })
     }
@@ -324,7 +325,8 @@ impl Share {
     }
 
     pub async fn remove(&self, name: &Name) -> Result<()> {
-        let (entry, object) = (self.lookup(name).await?, self.place(name).await?);
+        let entry = self.lookup(name).await?;
+        let object = self.place(name).await?;
         let inode = entry.inode;
         // Ignore errors, because files must be removable even from a full share.
         let _ = self.keep_if_open(entry).await;
@@ -387,7 +389,8 @@ impl Share {
     }
 
     async fn read_stored(&self, inode: u64, offset: u64, size: u32) -> Result<Vec<u8>> {
-        let (file, mut bytes) = (self.handle(inode).await?, Vec::new());
+        let file = self.handle(inode).await?;
+        let mut bytes = Vec::new();
         loop {
             let done = bytes.len() as u32;
             let arguments =
@@ -418,7 +421,8 @@ impl Share {
                 return Ok(count);
             }
         }
-        let (file, count) = (self.handle(inode).await?, bytes.len() as u32);
+        let file = self.handle(inode).await?;
+        let count = bytes.len() as u32;
         let stable = nfs3::stable_how::FILE_SYNC;
         let arguments = nfs3::WRITE3args { file, offset, count, stable, data: Opaque::borrowed(bytes) };
         Ok(call!(self, NFSPROC3_WRITE, arguments => WRITE3resok).result?.count)

@@ -30,7 +30,8 @@ impl Sizes {
     /// creating the runtime, which the thread wakes through a descriptor, and before opening `/dev/fuse`. If
     /// the thread held that descriptor, a killed process would wait for ever for its own FUSE reply.
     pub fn start(mount_point: PathBuf) -> io::Result<Self> {
-        let ((jobs, queue), (started, start)) = (mpsc::channel(), mpsc::channel());
+        let (jobs, queue) = mpsc::channel();
+        let (started, start) = mpsc::channel();
         let sizes = Self(jobs);
         std::thread::spawn(move || {
             // SAFETY: the thread exchanges no descriptor that is opened later with another thread.

@@ -72,7 +72,8 @@ impl Write {
 impl Share {
     /// Buffers a write. If `is_urgent`, the bytes are durable when this returns.
     pub async fn write(&self, inode: u64, write: Write, is_urgent: bool) -> Result<()> {
-        let (descriptor, length) = (write.descriptor, write.bytes.len());
+        let descriptor = write.descriptor;
+        let length = write.bytes.len();
         let is_urgent = is_urgent || !self.may_buffer(length).await;
         // Use a temporary buffer if the file is not open, because the kernel may write back a memory-mapped
         // page after the last `close`.
@@ -91,7 +92,8 @@ impl Share {
         match &mut buffer.pending {
             Some(pending) => pending.bytes.extend(write.bytes),
             None => {
-                (buffer.pending, buffer.losses) = (Some(write), losses);
+                buffer.pending = Some(write);
+                buffer.losses = losses;
                 let share = self.arc();
                 tokio::spawn(async move {
                     sleep(BUFFER_TIME).await;

@@ -84,9 +84,11 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
     let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;
     let log = files.export().process().log();
     process::start_holding(&guard, &files.guard(), &log, Some(device.try_clone()?))?;
-    let (disk, queue) = (Arc::<Disk>::default(), Arc::new(Mutex::new(queue)));
+    let disk = Arc::<Disk>::default();
+    let queue = Arc::new(Mutex::new(queue));
     for _ in 0..if user == User::Ext4 { WORKERS } else { 1 } {
-        let (disk, queue) = (disk.clone(), queue.clone());
+        let disk = disk.clone();
+        let queue = queue.clone();
         std::thread::spawn(move || {
             std::iter::from_fn(|| lock(&queue).recv().ok()).for_each(|job| job(&disk))
         });
@@ -302,7 +304,9 @@ impl Filesystem for Export {
         if offset as u64 + data.len() as u64 > self.size {
             return reply.error(libc::ENOSPC);
         }
-        let (bytes, length, user) = (data.to_vec(), data.len() as u32, self.user);
+        let bytes = data.to_vec();
+        let length = data.len() as u32;
+        let user = self.user;
         self.queue(move |disk| {
             let written = match user {
                 User::Ext4 => disk.write(offset as u64, bytes),

@@ -149,7 +149,8 @@ fn is_blank(file: &File) -> io::Result<bool> {
 }
 
 fn format(volume: &File, scratch: &Path) -> io::Result<()> {
-    let (path, content) = (scratch.join("image"), scratch.join("content"));
+    let path = scratch.join("image");
+    let content = scratch.join("content");
     fs::create_dir_all(content.join(EXPORTED))?;
     chown(content.join(EXPORTED), Some(OWNER), Some(OWNER))?;
     let image = File::create_new(&path)?;

@@ -33,7 +33,8 @@ const RECOVERY_ROOT: &str = "var/lib/nfs/ganesha";
 const RPCBIND_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run(files: &Files) -> io::Result<()> {
-    let (root, disk) = (files.0.join("root"), files.export().mount_point);
+    let root = files.0.join("root");
+    let disk = files.export().mount_point;
     let report = |files: &Files, error: io::Error| {
         // The error is also returned, so a failure to record it is harmless.
         let _ = scp_host::file::write_private(files.problem(), error.to_string());
@@ -94,7 +95,8 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
     }
     symlink("/run", root.join("var/run"))?;
     for name in ["usr", "etc", "bin", "sbin", "lib", "lib64"] {
-        let (outside, inside) = (Path::new("/").join(name), root.join(name));
+        let outside = Path::new("/").join(name);
+        let inside = root.join(name);
         if let Ok(target) = fs::read_link(&outside) {
             symlink(target, inside)?;
         } else if outside.exists() {
@@ -143,7 +145,8 @@ fn start_rpcbind(files: &Files) -> io::Result<()> {
 /// A client reclaims its locks only from a server with the same `name`. The grace period for that ends as
 /// soon as all recorded clients have returned.
 fn configuration(name: &str) -> String {
-    let (mount_port, lease) = (NFS_PORT + 1, LEASE_TIME.as_secs());
+    let mount_port = NFS_PORT + 1;
+    let lease = LEASE_TIME.as_secs();
     let grace = lease + 2;
     format!(
         r#"

@@ -93,7 +93,8 @@ impl IscsiTargets {
         if let Some(last) = state.last.as_ref().filter(is_recent) {
             return last.result.clone().map_err(io::Error::other);
         }
-        let (files, at) = (self.files(volume), Instant::now());
+        let files = self.files(volume);
+        let at = Instant::now();
         let result = self.reconcile(target, &files, &mut state.watchdog).await;
         crate::bound_logs(&files.0);
         // Do not cache the result until the target has started, because a head that was just placed on this
@@ -172,12 +173,14 @@ impl IscsiTargets {
     }
 
     async fn start(&self, target: &IscsiTarget, password: &str, files: &Files) -> io::Result<()> {
-        let (volume, export) = (target.head.volume, files.export());
+        let volume = target.head.volume;
+        let export = files.export();
         let namespace = target_namespace(volume);
         files.start_export(&self.program, &target.head, &namespace, export::User::Tgtd).await?;
 
         let pid = export.process().pid().ok_or_else(|| io::Error::other("its export has ended"))?;
-        let (user, control) = (tgtd::user_of(pid), files.0.join("control"));
+        let user = tgtd::user_of(pid);
+        let control = files.0.join("control");
         ignore_missing(fs::remove_dir_all(&control))?;
         fs::create_dir(&control)?;
         chown(&control, Some(user), Some(user))?;
@@ -196,7 +199,8 @@ impl IscsiTargets {
     }
 
     async fn start_portal(&self, target: &IscsiTarget, user: u32, files: &Files) -> io::Result<()> {
-        let (volume, address) = (target.head.volume, target.address);
+        let volume = target.head.volume;
+        let address = target.address;
         let tgtd = process::find(&files.tgtd()).ok_or_else(|| io::Error::other("tgtd has ended"))?;
         let beside_tgtd = move || {
             let mut command = Command::new("nsenter");

@@ -110,7 +110,8 @@ impl Files {
 /// directory is marked last.
 pub(super) fn mark_synchronous(mounted: &Path) -> io::Result<()> {
     let top = mounted.join(EXPORTED);
-    let (own, flags) = (top.join(DIRECTORY), rustix::fs::ioctl_getflags(fs::File::open(&top)?)?);
+    let own = top.join(DIRECTORY);
+    let flags = rustix::fs::ioctl_getflags(fs::File::open(&top)?)?;
     if flags.contains(rustix::fs::IFlags::DIRSYNC) {
         return Ok(());
     }

@@ -129,7 +129,8 @@ impl Files {
             ip(format!("-n {namespace} address flush dev lo scope global")).await?;
         }
 
-        let (export, volume) = (self.export(), server.volume);
+        let export = self.export();
+        let volume = server.volume;
         fs::File::create(&export.mount_point)?;
         let config = export::Config { program: program.to_owned(), volume, files: self.clone(), size, user };
         let command = own_command(program, export::COMMAND, &config)?;
@@ -227,8 +228,9 @@ impl Shares {
     /// The call takes some seconds at most, and may be cancelled.
     pub async fn serve(&self, server: &Server) -> io::Result<()> {
         let mut state = self.servers.lock(server.volume).await;
-        let (began, files, &Server { epoch, size_mib, local_use, .. }) =
-            (Instant::now(), self.server_files(server.volume), server);
+        let began = Instant::now();
+        let files = self.server_files(server.volume);
+        let &Server { epoch, size_mib, local_use, .. } = server;
         // A closed probe connection reveals immediately that ganesha, the export or the head has ended.
         let has_ended = state.probe.take_if(|probe| probe.connection.is_closed()).is_some();
         let is_valid = |last: &&Outcome| {
@@ -332,7 +334,8 @@ impl Shares {
     }
 
     async fn start(&self, server: &Server, files: &Files) -> io::Result<()> {
-        let (namespace, program) = (share_namespace(server.volume), &self.config.program);
+        let namespace = share_namespace(server.volume);
+        let program = &self.config.program;
         files.start_export(program, server, &namespace, export::User::Ext4).await?;
 
         let inner = own_command(program, ganesha::COMMAND, files)?;

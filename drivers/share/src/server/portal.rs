@@ -64,7 +64,8 @@ async fn relay(mut initiator: TcpStream, address: Ipv4Addr) -> io::Result<()> {
     let mut target = TcpStream::connect((address, ISCSI_PORT)).await?;
     initiator.set_nodelay(true)?;
     target.set_nodelay(true)?;
-    let ((requests, mut to_initiator), (responses, to_target)) = (initiator.split(), target.split());
+    let (requests, mut to_initiator) = initiator.split();
+    let (responses, to_target) = target.split();
     let mut responses = BufReader::with_capacity(BUFFER_BYTES, responses);
     tokio::select! {
         ended = pass_requests(requests, to_target) => ended,

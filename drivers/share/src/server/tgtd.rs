@@ -42,7 +42,8 @@ pub fn user_of(export: Pid) -> u32 {
 
 /// Drops root privileges. The process must have only one thread.
 pub fn become_user(id: u32) -> io::Result<()> {
-    let (user, group) = (Uid::from_raw(id), Gid::from_raw(id));
+    let user = Uid::from_raw(id);
+    let group = Gid::from_raw(id);
     set_no_new_privs(true)?;
     set_thread_groups(&[])?;
     set_thread_res_gid(group, group, group)?;

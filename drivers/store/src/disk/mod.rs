@@ -118,7 +118,8 @@ impl Disk for FileDisk {
     }
 
     fn is_hole(&self, bytes: Range<u64>) -> LocalBoxFuture<'_, bool> {
-        let (file, length) = (self.file.clone(), self.length.get());
+        let file = self.file.clone();
+        let length = self.length.get();
         let seek = move || match rustix::fs::seek(&*file, SeekFrom::Data(bytes.start)) {
             Ok(data) => data >= bytes.end,
             // The missing end of a truncated file is not a hole.

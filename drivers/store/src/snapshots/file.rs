@@ -101,7 +101,9 @@ impl SnapshotFile {
         // Sync first, because the previous process may have ended between a write and its sync.
         file.disk.run(Operation::Sync).await?;
         let header = file.read_header().await?;
-        let (pages, commits, generation) = (header[1] as usize, header[2], header[3]);
+        let pages = header[1] as usize;
+        let commits = header[2];
+        let generation = header[3];
         if commits < live.snapshot_commits || live.generation < generation {
             return Err(damage(
                 "the replica's file or the snapshots' file was replaced with an earlier copy",
@@ -138,7 +140,8 @@ impl SnapshotFile {
 
     /// Encodes the write of one page. `records` starts with that page's records.
     fn encode_page(&self, page: usize, records: &[Record]) -> Operation {
-        let (offset, mut buffer) = (page_offset(page), Buffer::zeroed(BLOCK));
+        let offset = page_offset(page);
+        let mut buffer = Buffer::zeroed(BLOCK);
         let sectors = buffer.chunks_exact_mut(SECTOR).zip((offset..).step_by(SECTOR));
         for ((sector, position), records) in sectors.zip(records.chunks(SECTOR_RECORDS)) {
             let numbers: Vec<u64> = records.iter().flat_map(|record| record.encode()).collect();
@@ -184,7 +187,8 @@ impl SnapshotFile {
         if self.read_header().await.is_ok_and(|header| header[2] != self.commits.get()) {
             return Err(damage("another program has changed the snapshots' file"));
         }
-        let (requested, commits) = (self.requested.get(), self.commits.get() + 1);
+        let requested = self.requested.get();
+        let commits = self.commits.get() + 1;
         let writes = self.take_writes(commits, store.header().generation);
         if self.has_unsynced_data.take() {
             self.sync().await?;
@@ -200,8 +204,10 @@ impl SnapshotFile {
 
     /// Returns the disk writes of a commit: the changed pages of records, and the header.
     fn take_writes(&self, commits: u64, generation: u64) -> Vec<Operation> {
-        let (mut table, mut buffer) = (self.table.borrow_mut(), Buffer::zeroed(BLOCK));
-        let (changed, pages) = (std::mem::take(&mut table.changed_pages), table.records.len() / PAGE_RECORDS);
+        let mut table = self.table.borrow_mut();
+        let mut buffer = Buffer::zeroed(BLOCK);
+        let changed = std::mem::take(&mut table.changed_pages);
+        let pages = table.records.len() / PAGE_RECORDS;
         seal(&mut buffer[..SECTOR], self.number, &[MAGIC, pages as u64, commits, generation]);
         let mut writes = vec![Operation::Write { offset: 0, buffer }];
         for page in changed {
@@ -243,7 +249,8 @@ impl SnapshotFile {
     pub(super) async fn add(&self, store: &Store, mut version: Version, data: &[u8]) -> io::Result<()> {
         let slot = self.allocate(store).await?;
         if !is_zero(data) {
-            let (mut buffer, cipher) = (Buffer::zeroed(CHUNK), store.cipher());
+            let mut buffer = Buffer::zeroed(CHUNK);
+            let cipher = store.cipher();
             buffer[..data.len()].copy_from_slice(data);
             for (block, bytes) in (first_block(version.chunk)..).zip(buffer.chunks_exact_mut(BLOCK)) {
                 if let Some(cipher) = cipher.as_ref()
@@ -336,7 +343,8 @@ impl SnapshotFile {
         if unsaved.is_empty() {
             return Ok(());
         }
-        let (digests, mut saves) = (store.chunk_digests(part.clone()).await?, Vec::new());
+        let digests = store.chunk_digests(part.clone()).await?;
+        let mut saves = Vec::new();
         for chunk in unsaved {
             let digest = digests[(chunk - part.start) as usize];
             if digest != 0 || change == Change::Write {

@@ -102,7 +102,8 @@ fn is_permanent(error: &io::Error) -> bool {
 impl Replica {
     /// Opens a replica with its durable snapshots, which are discarded if their file is missing or damaged.
     pub async fn open(store: Store, directory: Box<dyn SnapshotDirectory>) -> io::Result<Self> {
-        let (number, mut snapshots) = (store.header().snapshot_file, Snapshots::default());
+        let number = store.header().snapshot_file;
+        let mut snapshots = Snapshots::default();
         if number != 0 {
             let mut opened = SnapshotFile::open(&store, &*directory).await;
             if opened.as_ref().is_err_and(is_unreadable) {
@@ -259,7 +260,8 @@ impl Replica {
     /// Starts a snapshot, which exists only in memory until it is complete. The caller holds the `listing`
     /// lock.
     async fn begin(&self, spec: SnapshotSpec, origin: Origin) -> io::Result<DurableSnapshot> {
-        let (store, file) = (self.store(), self.ensure_file().await?);
+        let store = self.store();
+        let file = self.ensure_file().await?;
         let slot = file.allocate(store).await?;
         let is_verified = store.unverified_regions(0, 1).await?.is_empty();
         let _no_writes = self.writes.write().await;

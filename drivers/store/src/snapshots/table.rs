@@ -59,7 +59,8 @@ impl Record {
     }
 
     pub(super) fn decode(numbers: &[u64]) -> Self {
-        let (flags, serial) = (numbers[0], numbers[0] >> 8);
+        let flags = numbers[0];
+        let serial = numbers[0] >> 8;
         match flags & 3 {
             0 => Self::Free,
             1 => {
@@ -167,7 +168,8 @@ impl Table {
 
     /// Hides the versions that no snapshot reads, and returns their slots in ascending order.
     pub(super) fn take_garbage(&mut self) -> Vec<usize> {
-        let (mut garbage, mut previous) = (Vec::new(), (u64::MAX, 0_u64));
+        let mut garbage = Vec::new();
+        let mut previous = (u64::MAX, 0_u64);
         let points = &self.points;
         self.versions.retain(|key, slot| {
             let first = if previous.0 == key.0 { previous.1 + 1 } else { 0 };

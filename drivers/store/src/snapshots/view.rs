@@ -40,7 +40,8 @@ impl DurableSnapshot {
         let _lock = self.file.locks.lock(chunks(&range), Mode::Shared).await;
         let parts = join_all(split(range, CHUNK_BYTES).map(|part| self.read_part(store, part))).await;
         self.ensure_exists()?;
-        let (mut buffer, mut at) = (Buffer::zeroed(bytes), 0);
+        let mut buffer = Buffer::zeroed(bytes);
+        let mut at = 0;
         for part in parts {
             let part = part?;
             buffer[at..at + part.len()].copy_from_slice(&part);

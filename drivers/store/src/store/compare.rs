@@ -106,7 +106,8 @@ impl Store {
     /// Like `region_digest`, for each part of `part_bytes` of a region.
     pub async fn digests(&self, index: u64, part_bytes: u64) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
-        let (blocks, part_blocks) = (self.header().region_blocks(), part_bytes / BLOCK_BYTES);
+        let blocks = self.header().region_blocks();
+        let part_blocks = part_bytes / BLOCK_BYTES;
         if index >= self.header().regions() {
             return Ok(split(0..blocks, part_blocks).map(|_| 0).collect());
         }
@@ -123,7 +124,8 @@ impl Store {
     pub async fn chunk_digests(&self, chunks: Range<u64>) -> io::Result<Vec<u64>> {
         const BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES;
         self.ensure_usable()?;
-        let (header, mut digests) = (self.header(), Vec::new());
+        let header = self.header();
+        let mut digests = Vec::new();
         for first in chunks.map(|chunk| chunk.saturating_mul(BLOCKS)) {
             let blocks = first..first.saturating_add(BLOCKS).min(header.size_bytes / BLOCK_BYTES);
             let is_empty = |part: Range<u64>| {
@@ -144,8 +146,10 @@ impl Store {
     /// the digest of data depends on the key. It does not identify the image.
     pub(crate) async fn segment_digests(&self, index: u64) -> io::Result<[u64; REGION_SEGMENTS]> {
         self.ensure_usable()?;
-        let (header, mut digests) = (self.header(), [0; REGION_SEGMENTS]);
-        let (first, count) = (index.saturating_mul(header.region_blocks()), header.region_blocks());
+        let header = self.header();
+        let mut digests = [0; REGION_SEGMENTS];
+        let first = index.saturating_mul(header.region_blocks());
+        let count = header.region_blocks();
         if index >= header.regions() || self.summary(index) == Summary::EMPTY && !self.is_in_image(first) {
             return Ok(digests);
         }

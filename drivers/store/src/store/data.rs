@@ -44,7 +44,8 @@ impl Store {
         if let Some(block) = bad.first() {
             return Err(damage(format!("the block at offset {} is damaged", block * BLOCK_BYTES)));
         }
-        let (entries, mut first) = (region.get(&blocks), blocks.start);
+        let entries = region.get(&blocks);
+        let mut first = blocks.start;
         for run in entries.chunk_by(|one, other| one == other && !one.is_data()) {
             let bytes = &mut buffer[(first - blocks.start) as usize * BLOCK..][..run.len() * BLOCK];
             match (&self.cipher, &self.image) {
@@ -72,7 +73,8 @@ impl Store {
             true => self.read_stored(self.position(blocks.start), bytes_of(blocks)).await?.buffer,
             false => Buffer::zeroed(bytes_of(blocks)),
         };
-        let (mut bad, mut findings) = (Vec::new(), Vec::new());
+        let mut bad = Vec::new();
+        let mut findings = Vec::new();
         for ((block, entry), bytes) in blocks.clone().zip(entries).zip(buffer.chunks_exact_mut(BLOCK)) {
             let mut is_intact =
                 if entry.is_data() { Entry::of(bytes) == entry.intact() } else { !entry.is_damaged() };
@@ -119,7 +121,8 @@ impl Store {
     /// blocks are damaged.
     async fn pad(&self, bytes: &Range<u64>, data: &[u8]) -> io::Result<(Buffer, Vec<u64>)> {
         let blocks = self.blocks(bytes)?;
-        let (mut padded, mut lost) = (Buffer::zeroed(bytes_of(&blocks)), Vec::new());
+        let mut padded = Buffer::zeroed(bytes_of(&blocks));
+        let mut lost = Vec::new();
         let edges = [bytes.start, bytes.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES));
         let mut edges: Vec<u64> = edges.map(|edge| edge / BLOCK_BYTES).collect();
         edges.dedup();
@@ -230,7 +233,8 @@ impl Store {
             return Ok(());
         }
         let writer = self.writer(&region, &blocks).await?;
-        let (offset, bytes) = (self.position(blocks.start), bytes_of(&blocks));
+        let offset = self.position(blocks.start);
+        let bytes = bytes_of(&blocks);
         let punched = match self.disk.run(Operation::Punch { offset, bytes: bytes as u64 }).await {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 self.write_at(offset, Buffer::zeroed(bytes)).await

@@ -44,7 +44,9 @@ impl Store {
     /// Applies the journal of the previous process, and keeps one from now on. To be called directly after [`Self::open`]. The
     /// file must be deleted when the machine restarts, as in `/run`.
     pub async fn use_journal(&mut self, file: File) -> io::Result<()> {
-        let (header, length, mut generation) = (self.header(), file.metadata()?.len(), [0; 8]);
+        let header = self.header();
+        let length = file.metadata()?.len();
+        let mut generation = [0; 8];
         if length > HEADER_BYTES {
             file.read_exact_at(&mut generation, 0)?;
             if header.generation.wrapping_sub(u64::from_le_bytes(generation)) < GENERATION_LAG_MAX {
@@ -60,7 +62,8 @@ impl Store {
     /// Replays the journal, which lists the overwritten blocks of the base image. [`Self::open`] has already synced their data.
     /// Their checksums are computed when their region is recovered, as for every block that is not read from the image.
     async fn apply_journal(&self, file: &File, journal_blocks: u64) -> io::Result<()> {
-        let (header, dirty) = (self.header(), self.unrecovered.borrow().clone());
+        let header = self.header();
+        let dirty = self.unrecovered.borrow().clone();
         for region in dirty {
             let blocks = self.blocks_of(region);
             let mut listed = vec![0; blocks.end.min(journal_blocks).saturating_sub(blocks.start) as usize];

@@ -19,7 +19,9 @@ impl Store {
     /// Loads the region table. The regions of a bad sector are marked dirty, so recovery compares their
     /// entries with their data, as after a crash.
     pub(super) async fn load_table(&self) -> io::Result<()> {
-        let (header, mut table, mut bad) = (self.header(), Vec::new(), BTreeSet::new());
+        let header = self.header();
+        let mut table = Vec::new();
+        let mut bad = BTreeSet::new();
         let stored = self.read_stored(table_offset(0), header.table_pages() * BLOCK).await?;
         for (page, bytes) in stored.buffer.chunks_exact(BLOCK).enumerate() {
             for summary in Summary::decode_page(bytes, page) {
@@ -84,8 +86,8 @@ impl Store {
         if self.summary(region.index).is_dirty() || region.stored.get() == Stored::Lost {
             return Ok(());
         }
-        let (offset, entries) =
-            (self.header().entries_offset(region.index), Entry::encode(&region.entries.borrow()));
+        let offset = self.header().entries_offset(region.index);
+        let entries = Entry::encode(&region.entries.borrow());
         let stored = self.read_stored(offset, entries.len()).await?;
         if stored.buffer[..] != entries[..] || !stored.unreadable.is_empty() {
             self.write_at(offset, entries).await?;

@@ -223,7 +223,8 @@ impl Store {
     }
 
     async fn flush_locked(&self) -> io::Result<()> {
-        let (changes, urgent) = (self.changes.get(), self.urgent.take());
+        let changes = self.changes.get();
+        let urgent = self.urgent.take();
         // Copy the entries before the sync, because an entry must not become durable before its block.
         let pages: Vec<_> = urgent.iter().map(|(region, page)| self.encode_page(*region, *page)).collect();
         self.sync().await?;
@@ -252,7 +253,8 @@ impl Store {
     /// Takes changed pages of checksum entries that are safe to write before their blocks are durable. Blocks
     /// that match these entries count as verified after a crash.
     fn take_changed_pages(&self) -> Vec<(u64, Buffer)> {
-        let (urgent, mut pages) = (self.urgent.borrow(), Vec::new());
+        let urgent = self.urgent.borrow();
+        let mut pages = Vec::new();
         for (index, region) in
             self.regions.borrow().iter().filter(|(index, _)| self.summary(**index).is_dirty())
         {
@@ -315,7 +317,8 @@ impl Store {
     /// Grows the volume, durably. A size that is not larger changes nothing.
     pub async fn grow(&self, size_bytes: u64) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
-        let (before, after) = (self.header(), Header { size_bytes, ..self.header() });
+        let before = self.header();
+        let after = Header { size_bytes, ..self.header() };
         if size_bytes <= before.size_bytes {
             return Ok(());
         }

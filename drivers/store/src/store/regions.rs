@@ -198,7 +198,8 @@ impl Store {
     }
 
     async fn load(&self, index: u64) -> io::Result<(Vec<Entry>, Stored)> {
-        let (header, summary) = (self.header(), self.summary(index));
+        let header = self.header();
+        let summary = self.summary(index);
         let count = header.region_blocks() as usize;
         if summary == Summary::EMPTY {
             return Ok((vec![Entry::UNWRITTEN; count], Stored::Intact));
@@ -260,7 +261,8 @@ impl Store {
     }
 
     fn blocks_of_part(&self, region: u64, part: u8) -> Range<u64> {
-        let (blocks, count) = (self.blocks_of(region), self.header().part_blocks());
+        let blocks = self.blocks_of(region);
+        let count = self.header().part_blocks();
         let start = blocks.start + u64::from(part) * count;
         start..(start + count).min(blocks.end)
     }

@@ -31,7 +31,8 @@ impl Store {
         let Some(index) = regions.find(|region| self.summary(*region) != Summary::EMPTY) else {
             return Ok((header.size_bytes, 0));
         };
-        let (region, blocks) = (self.region(index).await?, self.blocks_of(index));
+        let region = self.region(index).await?;
+        let blocks = self.blocks_of(index);
         if offset <= blocks.start * BLOCK_BYTES {
             self.scrub_entries(&region).await?;
         }
@@ -97,7 +98,8 @@ impl Store {
     /// block with that checksum, it keeps it. Otherwise its block is outdated and counts as damaged, so it is
     /// never read.
     pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
-        let (block, expected) = (self.block_at(offset)?, Entry(checksum));
+        let block = self.block_at(offset)?;
+        let expected = Entry(checksum);
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
         let region = self.region_of(block.start).await?;
         if region.get(&block)[0].intact() != expected {

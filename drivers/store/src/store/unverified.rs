@@ -20,7 +20,8 @@ use crate::{
 pub fn contradicted(offset: u64, own: &mut [u64], witness: &[u64]) -> Vec<u64> {
     let mut offsets = Vec::new();
     for ((own, witness), offset) in own.iter_mut().zip(witness).zip((offset..).step_by(BLOCK)) {
-        let (entry, witness) = (Entry(*own), Entry(*witness));
+        let entry = Entry(*own);
+        let witness = Entry(*witness);
         if !entry.is_unverified() || witness.is_unverified() || witness.is_damaged() {
             continue;
         }
@@ -51,7 +52,8 @@ impl Store {
     /// recovers dirty regions.
     pub async fn unverified_regions(&self, offset: u64, count_max: usize) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
-        let (header, mut found) = (self.header(), Vec::new());
+        let header = self.header();
+        let mut found = Vec::new();
         for index in offset.div_ceil(header.region_bytes)..header.regions() {
             if found.len() == count_max {
                 break;
@@ -75,7 +77,8 @@ impl Store {
     /// Blocks beyond the volume's end count as damaged.
     pub async fn entries(&self, offset: u64, count: usize) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
-        let (first, mut entries) = (offset / BLOCK_BYTES, Vec::new());
+        let first = offset / BLOCK_BYTES;
+        let mut entries = Vec::new();
         let end = (first + count as u64).min(self.header().size_bytes / BLOCK_BYTES);
         for part in self.by_region(first..end) {
             for (block, entry) in part.clone().zip(self.region_of(part.start).await?.get(&part)) {

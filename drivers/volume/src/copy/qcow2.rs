@@ -56,7 +56,8 @@ impl Copies {
     }
 
     pub(super) async fn start_qcow2(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
-        let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
+        let monitor = self.paths.copy_monitor(order.volume);
+        let socket = self.paths.copy_socket(order.volume);
         let daemon = Supervised::at(self.paths.copy_pid(order.volume));
         let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
         let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();

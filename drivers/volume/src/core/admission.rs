@@ -84,7 +84,8 @@ impl Marking {
     /// mark. This can happen because a server restored from a backup may start the same head twice.
     pub(super) fn continue_from(&mut self, found: Mark) {
         if found.epoch == self.last.epoch && found > self.last && found.epoch > Epoch(0) {
-            (self.last, self.opened_as) = (found, Some(Contents::MayDiffer));
+            self.last = found;
+            self.opened_as = Some(Contents::MayDiffer);
         }
     }
 }
@@ -123,11 +124,13 @@ impl Core {
                 evidence.needs_comparison = false;
                 ready.push(*node);
             } else if selection.superseded.contains(node) {
-                (evidence.is_superseded, evidence.needs_comparison) = (true, true);
+                evidence.is_superseded = true;
+                evidence.needs_comparison = true;
             } else if let Some(proof) = admitted.filter(|_| opening.is_some()) {
                 // The previous head closed gracefully, leaving its replicas equal. So when this absent
                 // replica returns, it must have the same mark (numbered flush) as the admitted one.
-                (evidence.mark, evidence.needs_comparison) = (proof.mark, false);
+                evidence.mark = proof.mark;
+                evidence.needs_comparison = false;
             }
             evidence.is_refused =
                 admitted.is_none() && (evidence.is_refused || selection.refused.contains(node));

@@ -207,7 +207,8 @@ impl Core {
         if let Some(replica) = self.replicas.get_mut(&node)
             && replica.role == Role::Sealing
         {
-            (replica.role, replica.unflushed) = (Role::InSync, Blocks::default());
+            replica.role = Role::InSync;
+            replica.unflushed = Blocks::default();
             replica.evidence.is_witness = true;
             self.dismiss_stale_witnesses();
         }

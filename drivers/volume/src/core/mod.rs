@@ -333,7 +333,8 @@ impl Core {
     /// Records that a replica accepts requests from now on.
     fn connected(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
-        (replica.is_connected, replica.was_connected) = (true, true);
+        replica.is_connected = true;
+        replica.was_connected = true;
         match replica.role {
             Role::InSync | Role::Sealing => self.replay(node),
             // Treat the replica as lacking all unflushed writes, because it will not get those that are
@@ -355,7 +356,9 @@ impl Core {
         for ticket in std::mem::take(&mut replica.owed) {
             self.replays.remove(&ticket);
         }
-        (replica.todo, replica.sent, replica.again) = (VecDeque::new(), Vec::new(), Vec::new());
+        replica.todo = VecDeque::new();
+        replica.sent = Vec::new();
+        replica.again = Vec::new();
         match &replica.role {
             Role::InSync => {}
             // The replica has not been reported as in sync yet, so the head can demote it without waiting for the city.

@@ -109,7 +109,8 @@ impl Core {
         if std::mem::take(&mut replica.evidence.needs_comparison) {
             known = Comparison::Due;
         }
-        (replica.evidence.is_superseded, replica.evidence.is_refused) = (false, false);
+        replica.evidence.is_superseded = false;
+        replica.evidence.is_refused = false;
         if scp_mutant::on("missing-forgotten") {
             lacks = Blocks::default();
         }
@@ -123,7 +124,8 @@ impl Core {
         if scp_mutant::on("replay-missing") {
             return;
         }
-        let (mut covered, mut parts): (Vec<Range>, Vec<(Ticket, Command)>) = (Vec::new(), Vec::new());
+        let mut covered: Vec<Range> = Vec::new();
+        let mut parts: Vec<(Ticket, Command)> = Vec::new();
         let mut again = Vec::new();
         for (ticket, request) in self.requests.iter_mut().rev().filter(|(_, request)| request.is_begun) {
             if let Some(range) = request.command.changes() {

@@ -47,7 +47,8 @@ pub(super) enum Origin {
 
 impl Request {
     fn new(command: Command, origin: Origin, mark: Option<Mark>) -> Self {
-        let (open, done_by) = (Vec::new(), Vec::new());
+        let open = Vec::new();
+        let done_by = Vec::new();
         Self {
             command,
             origin,
@@ -285,7 +286,8 @@ impl Core {
                     false => needed.all(|node| request.done_by.contains(node)),
                 };
                 if !request.is_answered && is_done {
-                    (request.is_answered, self.marking.is_due) = (true, true);
+                    request.is_answered = true;
+                    self.marking.is_due = true;
                     self.moment += 1;
                     request.moment = self.moment;
                     self.actions.push(Action::Answer { ticket, result: Ok(()) });
@@ -305,7 +307,8 @@ impl Core {
                     Origin::Seal(node) => request.done_by.contains(&node),
                 };
                 if is_done {
-                    let (origin, began) = (request.origin, request.moment);
+                    let origin = request.origin;
+                    let began = request.moment;
                     match origin {
                         Origin::Guest | Origin::Own | Origin::Closing => {
                             self.is_ready = true;

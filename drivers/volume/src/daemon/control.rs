@@ -139,7 +139,8 @@ impl Daemon {
             Request::Check(number) => {
                 let restart = |scrub: &mut scp_store::Scrub| {
                     if number > scrub.requested {
-                        (scrub.requested, scrub.offset) = (number, 0);
+                        scrub.requested = number;
+                        scrub.offset = 0;
                     }
                 };
                 self.store().update_scrub(restart).await?;

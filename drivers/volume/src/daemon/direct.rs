@@ -43,8 +43,8 @@ pub(super) fn listen(daemon: Rc<Daemon>) -> Connector {
     spawn_local(async move {
         while let Some((export, client)) = clients.recv().await {
             let Some(offer) = daemon.offer(&export) else { continue };
-            let ((requests, incoming), (outgoing, outcomes)) =
-                (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+            let (requests, incoming) = mpsc::unbounded_channel();
+            let (outgoing, outcomes) = mpsc::unbounded_channel();
             // Ignore a failed send. If the head has stopped waiting, the request queue is dropped, which ends the session.
             drop(client.send(Direct { size: offer.size, requests, outcomes }));
             let session = Session { offer, is_structured: false, context: None };

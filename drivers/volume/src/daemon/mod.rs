@@ -140,7 +140,8 @@ impl Hosted {
     pub(crate) async fn start(opening: Opening, head: Epoch) -> io::Result<(Self, direct::Connector)> {
         let daemon = Daemon::start(opening).await?;
         daemon.serve(Some(head)).await?;
-        let (control, connector) = (listen(&daemon.config.control)?, direct::listen(daemon.clone()));
+        let control = listen(&daemon.config.control)?;
+        let connector = direct::listen(daemon.clone());
         Ok((Self { daemon, control }, connector))
     }
 

@@ -83,7 +83,8 @@ pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
 
 pub(super) async fn accept(listener: UnixListener, daemon: Rc<Daemon>) {
     loop {
-        let (stream, daemon) = (next_client(&listener).await, daemon.clone());
+        let stream = next_client(&listener).await;
+        let daemon = daemon.clone();
         // Ignore connection errors here, because the NBD client reports them on its side.
         spawn_local(async move { drop(serve(stream, daemon).await) });
     }
@@ -123,7 +124,8 @@ async fn serve(mut stream: UnixStream, daemon: Rc<Daemon>) -> io::Result<()> {
     };
     crate::nbd::enlarge_buffer(&stream);
     let connection = Rc::new(Connection { daemon, session });
-    let ((from, to), (sender, answers)) = (stream.split(), mpsc::unbounded_channel());
+    let (from, to) = stream.split();
+    let (sender, answers) = mpsc::unbounded_channel();
     let transfer =
         async { tokio::try_join!(read_requests(from, &connection, sender), write_answers(to, answers)) };
     tokio::select! {
@@ -138,8 +140,8 @@ async fn read_requests(
     connection: &Rc<Connection>,
     answers: mpsc::UnboundedSender<Answer>,
 ) -> io::Result<()> {
-    let (mut from, permits) =
-        (BufReader::with_capacity(BUFFER_BYTES, from), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+    let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     loop {
         let permit = permits.clone().acquire_owned().await.map_err(io::Error::other)?;
         let mut header = [0; 28];
@@ -213,7 +215,8 @@ impl Connection {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let is_counted = matches!(self.session.offer.export, Export::Head(_)) && !request.kind.is_query();
-        let (connection, weight) = (self.clone(), usize::from(is_counted));
+        let connection = self.clone();
+        let weight = usize::from(is_counted);
         self.daemon.used.notify_one();
         // Notify no one, because waiters care only about the count returning to zero.
         self.daemon.in_flight.send_if_modified(|count| {
@@ -235,9 +238,12 @@ impl Connection {
     }
 
     async fn execute(&self, request: Request, payload: Buffer) -> io::Result<Buffer> {
-        let (Request { kind, from, bytes, .. }, offer) = (request, &self.session.offer);
-        let (replica, store) = (&self.daemon.replica, self.daemon.store());
-        let (range, count) = (from..from.saturating_add(bytes.into()), bytes / 8);
+        let Request { kind, from, bytes, .. } = request;
+        let offer = &self.session.offer;
+        let replica = &self.daemon.replica;
+        let store = self.daemon.store();
+        let range = from..from.saturating_add(bytes.into());
+        let count = bytes / 8;
         let nothing = |()| Buffer::default();
         // Refuse access to unverified blocks (left in doubt by a crash) only if the client is a head, because
         // only a head can resolve them with the other replicas.
@@ -300,7 +306,8 @@ impl Connection {
     }
 
     async fn describe(&self, snapshot: &DurableSnapshot, request: Request) -> io::Result<Vec<u64>> {
-        let (store, count) = (self.daemon.store(), request.bytes / 8);
+        let store = self.daemon.store();
+        let count = request.bytes / 8;
         let chunks = request.from..request.from.saturating_add(count.into());
         match request.kind {
             Kind::SegmentDigests => snapshot.segment_digests(store, request.from).await,
@@ -315,7 +322,8 @@ impl Connection {
     }
 
     async fn region_digests(&self, first: u64, count: u32) -> io::Result<Buffer> {
-        let (store, mut digests) = (self.daemon.store(), Vec::new());
+        let store = self.daemon.store();
+        let mut digests = Vec::new();
         for region in first..first.saturating_add(count.into()) {
             digests.push(match &self.session.offer.export {
                 Export::Snapshot(snapshot) => snapshot.region_digest(store, region).await?,
@@ -329,7 +337,8 @@ impl Connection {
     /// Reads from a snapshot, and records any damage found. The city then makes a head repair it from another
     /// replica.
     async fn read_snapshot(&self, from: u64, bytes: u32) -> io::Result<Buffer> {
-        let (store, deadline) = (self.daemon.store(), Instant::now() + REPAIRED_WITHIN);
+        let store = self.daemon.store();
+        let deadline = Instant::now() + REPAIRED_WITHIN;
         loop {
             let result = match &self.session.offer.export {
                 Export::Snapshot(snapshot) => snapshot.read(store, from, bytes as usize).await,

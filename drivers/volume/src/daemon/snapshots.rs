@@ -30,7 +30,9 @@ pub(crate) struct Wanted {
 pub(super) async fn run(daemon: Rc<Daemon>) {
     // Free the space of any snapshots that the previous process had not finished removing.
     daemon.remove_unwanted().await;
-    let (mut failures, mut retry_at, mut attempted) = (0, Instant::now(), Vec::<WantedSnapshot>::new());
+    let mut failures = 0;
+    let mut retry_at = Instant::now();
+    let mut attempted = Vec::<WantedSnapshot>::new();
     loop {
         daemon.wanted_arrived.notified().await;
         if daemon.replica.snapshots().iter().any(|snapshot| !daemon.wants(snapshot.spec)) {

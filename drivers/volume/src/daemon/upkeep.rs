@@ -32,12 +32,14 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
     let recovering = daemon.clone();
     // Recover the dirty regions in the background. Errors are ignored, because each tick retries the recovery.
     tokio::task::spawn_local(async move { while let Ok(1..) = recovering.store().recover(1).await {} });
-    let (mut changed_at, mut logged) = (None, String::new());
+    let mut changed_at = None;
+    let mut logged = String::new();
     loop {
         if !daemon.store().is_idle() || timeout(IDLE_TICK, daemon.used.notified()).await.is_ok() {
             sleep(TICK).await;
         }
-        let (least, file) = (daemon.store().header().file_bytes(), daemon.file.metadata()?);
+        let least = daemon.store().header().file_bytes();
+        let file = daemon.file.metadata()?;
         if file.nlink() == 0 || file.len() < least {
             return Err(io::Error::other("the replica's file was deleted or truncated"));
         }
@@ -68,7 +70,8 @@ impl Daemon {
         // The count is published even if the list cannot be read.
         let damaged_offsets = self.store().damage(0, LISTED_MAX).await.unwrap_or_default();
         let is_unsettled = matches!(self.is_settled().await, Ok(Some(false)));
-        let (store, header) = (self.store(), self.store().header());
+        let store = self.store();
+        let header = self.store().header();
         let image = self.image.as_ref();
         let storage = ReplicaStorage {
             format: Some(format_of(&header)),
@@ -124,7 +127,9 @@ fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
 
 /// Continues a scrub pass to its end, or until a newer check request restarts it.
 async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<()> {
-    let (store, mut offset, mut stored_at) = (daemon.store(), began.offset, Instant::now());
+    let store = daemon.store();
+    let mut offset = began.offset;
+    let mut stored_at = Instant::now();
     let save = async |progress: Scrub| {
         store
             .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })

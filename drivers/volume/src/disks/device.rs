@@ -108,7 +108,8 @@ impl Block {
     }
 
     fn use_by_kernel(&self, paths: &Paths) -> Option<DeviceUse> {
-        let (path, mounted) = (&self.name, self.all_mountpoints());
+        let path = &self.name;
+        let mounted = self.all_mountpoints();
         let is_system = |at: &&str| paths.data.starts_with(at) || at.starts_with("/boot") || *at == "/usr";
         if mounted.iter().any(is_system) {
             return Some(DeviceUse::Other { what: "is the system disk".into(), empty_with: None });
@@ -142,7 +143,8 @@ impl Block {
                 }
                 "lvm" => other("belongs to LVM".into(), empty_lvm(path)),
                 kind if kind.starts_with("raid") => {
-                    let (array, what) = (&child.name, format!("belongs to the RAID array {}", child.name));
+                    let array = &child.name;
+                    let what = format!("belongs to the RAID array {}", child.name);
                     other(what, format!("mdadm --stop {array} && mdadm --zero-superblock {path}"))
                 }
                 kind => other(format!("is used by {} ({kind})", child.name), format!("wipefs --all {path}")),

@@ -20,7 +20,8 @@ pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String>
     let options =
         ["--noheadings", "--units", "b", "--nosuffix", "--separator", " ", "--options", columns, group];
     let listed = run("lvs", &options).await?;
-    let (volume, size) = (format!("{group}/{NAME}"), format!("{size_mib}m"));
+    let volume = format!("{group}/{NAME}");
+    let size = format!("{size_mib}m");
     let arguments: (&str, &[&str]) = match step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))? {
         // Free extents can still carry the signatures of deleted logical volumes, which must be wiped.
         Step::Create => (

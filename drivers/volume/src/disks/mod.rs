@@ -200,7 +200,8 @@ impl Disks {
     async fn mount(&self, disk: DiskId) -> Result<(), String> {
         let device = run("findfs", &[&format!("UUID={disk}")]).await;
         let device = device.map_err(|_| "it is missing".to_owned())?;
-        let (device, at) = (device.trim(), self.mountpoint(disk));
+        let device = device.trim();
+        let at = self.mountpoint(disk);
         make_dir(&at).map_err(|error| error.to_string())?;
         // With `_netdev`, systemd unmounts the disk before it stops the network.
         let network = if self.note(disk).login.is_some() { ",_netdev" } else { "" };
@@ -216,7 +217,8 @@ impl Disks {
 
     /// Deletes the replicas that were removed while the disk was missing.
     fn clear(&self, disk: DiskId) -> io::Result<()> {
-        let (copies, left) = (copies_dir(&self.dir, disk), self.dir.join(disk.to_string()).join("left"));
+        let copies = copies_dir(&self.dir, disk);
+        let left = self.dir.join(disk.to_string()).join("left");
         for left in fs::read_dir(left).into_iter().flatten().flatten() {
             ignore_missing(fs::remove_dir_all(copies.join(left.file_name())))?;
             fs::remove_file(left.path())?;

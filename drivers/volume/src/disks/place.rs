@@ -57,7 +57,8 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     sync_dir(place.parent().expect("a copy is in a directory of its disk"))?;
-    let (half, file) = (dir.join("half.link"), file_in(place));
+    let half = dir.join("half.link");
+    let file = file_in(place);
     ignore_missing(fs::remove_file(&half))?;
     symlink(&file, &half)?;
     fs::rename(&half, dir.join(file.file_name().expect("a file has a name")))
@@ -101,8 +102,10 @@ pub(crate) fn disk_of(paths: &Paths, dir: &Path) -> Option<DiskId> {
 /// Removes a replica and its file. If the file's disk is unavailable, the file is removed when the disk
 /// returns.
 pub(crate) fn remove(paths: &Paths, volume: ResourceId, epoch: Epoch) -> io::Result<()> {
-    let (dir, disks) = (paths.copy(volume, epoch), paths.disks());
-    let (own, name) = (disk_of(paths, &dir), name(volume, epoch));
+    let dir = paths.copy(volume, epoch);
+    let disks = paths.disks();
+    let own = disk_of(paths, &dir);
+    let name = name(volume, epoch);
     for disk in added(&disks) {
         let copies = copies_dir(&disks, disk);
         let gone = fs::remove_dir_all(copies.join(&name));

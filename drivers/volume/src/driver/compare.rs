@@ -71,15 +71,17 @@ impl Volumes {
         peers: &[Peer],
         offset: u64,
     ) -> io::Result<(Vec<u64>, Option<u64>)> {
-        let (mut replicas, mut sizes) = (Replicas(Vec::new()), Vec::new());
+        let mut replicas = Replicas(Vec::new());
+        let mut sizes = Vec::new();
         for peer in peers {
             let mut stream = self.connect_to_replica(volume, *peer).await?;
             sizes.push(client::open_structured(&mut stream, EXPORT).await?);
             replicas.0.push(Pipeline::start(stream, 1));
         }
         let size = sizes.into_iter().min().unwrap_or(0);
-        let (mut offset, mut differing, started) =
-            (offset - offset % PIECE_BYTES, Vec::new(), Instant::now());
+        let mut offset = offset - offset % PIECE_BYTES;
+        let mut differing = Vec::new();
+        let started = Instant::now();
         while offset < size && differing.is_empty() && started.elapsed() < STEP {
             let region = offset / REGION_BYTES;
             match replicas.equal_regions(region).await? {

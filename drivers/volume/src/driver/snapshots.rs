@@ -52,7 +52,8 @@ impl Volumes {
                 "volume {volume} has no current replica that is reachable"
             )));
         }
-        let (mut takes, mut holders) = (Vec::new(), Vec::new());
+        let mut takes = Vec::new();
+        let mut holders = Vec::new();
         for peer in replicas {
             takes.push(self.take_in(tag, volume, *peer));
         }
@@ -91,7 +92,8 @@ impl Volumes {
         for snapshot in &mut snapshots {
             snapshot.sources.retain(|source| source.0 != self.config.me);
         }
-        let (identity, gate_port) = (self.config.identity.clone(), self.config.gate.port());
+        let identity = self.config.identity.clone();
+        let gate_port = self.config.gate.port();
         let wanted = Wanted { volume, as_of, snapshots, identity, gate_port };
         native::request(self.paths(), volume, Request::KeepSnapshots(wanted)).await
     }
@@ -119,7 +121,8 @@ impl Volumes {
 
     /// Replaces a volume's contents with an image that this node has, and flushes.
     pub async fn write_image(&self, to: Destination, format: ImageFormat, digest: Digest) -> io::Result<()> {
-        let (paths, file) = (self.paths().clone(), self.config.bases.join(format!("{digest}.img")));
+        let paths = self.paths().clone();
+        let file = self.config.bases.join(format!("{digest}.img"));
         let raw =
             tokio::task::spawn_blocking(move || native::open_raw(&paths, &file, format, digest)).await??;
         transfer::write_file(self.paths(), to, raw.into()).await

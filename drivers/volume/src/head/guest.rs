@@ -96,7 +96,8 @@ pub(super) fn serve(
         while let Some(Ok((stream, _))) =
             tokio::select! { accepted = listener.accept() => Some(accepted), () = events.closed() => None }
         {
-            let (size, events) = (size.clone(), events.clone());
+            let size = size.clone();
+            let events = events.clone();
             tokio::spawn(async move {
                 if let Err(error) = speak(stream, size, events).await {
                     tracing::info!(%error, "a guest's connection ended");
@@ -153,7 +154,8 @@ async fn ask(
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
     // Large trims run in pieces, and are cancelled when this connection ends. Otherwise a late piece could
     // erase what the next connection has written.
-    let (mut trims, turn) = (JoinSet::new(), Arc::new(Semaphore::new(1)));
+    let mut trims = JoinSet::new();
+    let turn = Arc::new(Semaphore::new(1));
     loop {
         let mut head = [0; 28];
         from.read_exact(&mut head).await?;
@@ -218,7 +220,8 @@ async fn zero_in_pieces(
     guest: Answers,
     handle: u64,
 ) {
-    let (_turn, mut from) = (turn.acquire().await, range.from);
+    let _turn = turn.acquire().await;
+    let mut from = range.from;
     while from < range.to {
         let to = (from + 1).next_multiple_of(ZERO_PIECE_BYTES).min(range.to);
         let (answers, mut replies) = Answers::channel();
@@ -235,7 +238,8 @@ async fn zero_in_pieces(
 
 /// Reads into memory that is not cleared first.
 async fn read_payload(from: impl AsyncRead + Unpin, bytes: u32) -> io::Result<Bytes> {
-    let (mut payload, mut from) = (Vec::with_capacity(bytes as usize), from.take(bytes.into()));
+    let mut payload = Vec::with_capacity(bytes as usize);
+    let mut from = from.take(bytes.into());
     while from.limit() > 0 {
         if from.read_buf(&mut payload).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -80,7 +80,10 @@ impl Sent {
 
     /// Records the request as pending.
     fn begin(self, in_flight: &InFlight) -> io::Result<(Request, Bytes)> {
-        let (ticket, kind, range, bytes) = (self.ticket, self.kind, self.range, self.bytes.clone());
+        let ticket = self.ticket;
+        let kind = self.kind;
+        let range = self.range;
+        let bytes = self.bytes.clone();
         let length = u32::try_from(range.bytes()).map_err(io::Error::other)?;
         let has_data = matches!(kind, Kind::Read | Kind::Checksum | Kind::Entries);
         let expected = if has_data { length as usize } else { 0 };
@@ -127,9 +130,11 @@ pub(super) struct Link {
 impl Link {
     /// Maintains the link until the event receiver is gone.
     pub(super) async fn keep(self, events: mpsc::UnboundedSender<Event>) {
-        let (mut told, mut switched) = (String::new(), None);
+        let mut told = String::new();
+        let mut switched = None;
         loop {
-            let ((sender, sent), in_flight) = (mpsc::unbounded_channel(), InFlight::default());
+            let (sender, sent) = mpsc::unbounded_channel();
+            let in_flight = InFlight::default();
             let opened = match switched.take() {
                 Some(connection) => Ok(connection),
                 None => self.open_in_time().await,

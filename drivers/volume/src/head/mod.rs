@@ -188,7 +188,8 @@ struct Closing {
 /// Runs until it is closed, and the replica in its process has ended.
 pub async fn run(config: Config) -> io::Result<()> {
     scp_host::background::join(&config.run)?;
-    let ((said, heard), local) = (watch::channel(Said::new(&config)), host::Local::default());
+    let (said, heard) = watch::channel(Said::new(&config));
+    let local = host::Local::default();
     let head = async {
         serve(config.clone(), said, local.clone()).await?;
         let _ = scp_host::patience::timeout(ENDS_AFTER, std::future::pending::<()>()).await;
@@ -204,7 +205,8 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
     let (events, mut happened) = mpsc::unbounded_channel();
     let paths = config.paths();
     orders::serve(&paths.head_socket(config.volume), events.clone(), said.subscribe())?;
-    let (volume, (size, sized)) = (config.volume, watch::channel(config.size_mib << 20));
+    let volume = config.volume;
+    let (size, sized) = watch::channel(config.size_mib << 20);
     let mut core = Core::new(config.me);
     if config.is_successor {
         core.expect_surviving_guest();
@@ -231,8 +233,10 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         closing: None,
         hold: None,
     };
-    let (mut together, mut is_served) = (Vec::new(), false);
-    let (mut resync, mut ticked_at) = (resync::Pacer::new(), Instant::now());
+    let mut together = Vec::new();
+    let mut is_served = false;
+    let mut resync = resync::Pacer::new();
+    let mut ticked_at = Instant::now();
     loop {
         if !is_served && (head.config.is_waiting || head.said.borrow().sync.is_ready) {
             is_served = true;
@@ -446,7 +450,8 @@ impl Head {
     fn compare(&self, node: NodeId, with: NodeId) {
         let of = |node: NodeId| self.links.get(&node).map(|(link, _)| link.clone());
         let Some((one, other)) = of(node).zip(of(with)) else { return };
-        let (events, settlement) = (self.events.clone(), self.settlement(with));
+        let events = self.events.clone();
+        let settlement = self.settlement(with);
         tokio::spawn(async move {
             let compared = async {
                 // Resolve unverified blocks first, because the source's blocks must not change after they
@@ -483,7 +488,8 @@ impl Head {
 
     /// Publishes the head's status if it has changed.
     fn tell(&mut self) {
-        let (mut sync, missing_mib): (HeadSync, u64) = (self.core.sync(), self.core.missing_bytes() >> 20);
+        let mut sync: HeadSync = self.core.sync();
+        let missing_mib: u64 = self.core.missing_bytes() >> 20;
         sync.size_mib = *self.size.borrow() >> 20;
         self.delay_opening(&mut sync);
         let (mark, since) = self.reported;
@@ -493,7 +499,8 @@ impl Head {
         sync.mark = self.reported.0;
         self.said.send_if_modified(|said| {
             let is_news = said.sync != sync || said.missing_mib != missing_mib;
-            (said.sync, said.missing_mib) = (sync, missing_mib);
+            said.sync = sync;
+            said.missing_mib = missing_mib;
             is_news
         });
     }

@@ -53,7 +53,8 @@ pub struct Said {
 
 impl Said {
     pub(super) fn new(config: &Config) -> Self {
-        let (sync, software) = (HeadSync::default(), env!("CARGO_PKG_VERSION").into());
+        let sync = HeadSync::default();
+        let software = env!("CARGO_PKG_VERSION").into();
         Self { epoch: config.epoch, sync, missing_mib: 0, software }
     }
 }
@@ -70,7 +71,8 @@ pub(super) fn serve(
         let mut connection = 0;
         while let Ok((stream, _)) = listener.accept().await {
             connection += 1;
-            let (events, said) = (events.clone(), said.clone());
+            let events = events.clone();
+            let said = said.clone();
             // Serve each control connection in its own task, so that one that stalls or breaks does not block the others.
             tokio::spawn(async move { drop(obey(stream, connection, &events, said).await) });
         }

@@ -87,7 +87,8 @@ impl InFlight {
 
     /// Fails when the replica is stuck, or its server is silent.
     pub(super) async fn watch(&self, mut ping: Option<Box<dyn Stream>>) -> io::Result<()> {
-        let (mut slowest, mut slowest_at) = (Duration::ZERO, Instant::now());
+        let mut slowest = Duration::ZERO;
+        let mut slowest_at = Instant::now();
         loop {
             let oldest = self.lock().pending.values().map(|pending| pending.since).min();
             let Some(age) = oldest.map(|since| since.elapsed()) else {
@@ -106,7 +107,8 @@ impl InFlight {
                 let sent_at = Instant::now();
                 self.ping(ping, (8 * slowest).clamp(ALIVE_WITHIN, ALIVE_WITHIN_MAX)).await?;
                 if sent_at.elapsed() > slowest {
-                    (slowest, slowest_at) = (sent_at.elapsed(), Instant::now());
+                    slowest = sent_at.elapsed();
+                    slowest_at = Instant::now();
                 }
             }
             sleep(POLL_INTERVAL).await;

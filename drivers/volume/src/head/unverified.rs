@@ -74,7 +74,8 @@ impl Connection {
     async fn call(&self, kind: Kind, from: u64, length: u64, bytes: Bytes) -> Result<Bytes, Failure> {
         /// Start these request ids at 2^63, so that they never collide with those that the core assigns.
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
-        let (ticket, (caller, answer)) = (NEXT.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let ticket = NEXT.fetch_add(1, Ordering::Relaxed);
+        let (caller, answer) = oneshot::channel();
         let range = Range { from, to: from + length };
         let request = Sent { ticket, kind, range, bytes, mark: None, caller: Some(caller) };
         self.sender.upgrade().and_then(|sender| sender.send(request).ok()).ok_or(Failure::Disconnected)?;
@@ -169,8 +170,8 @@ impl Settlement {
     /// Resolves the unverified blocks whose contents a request needs.
     async fn prepare(&self, kind: Kind, range: Range) -> Result<(), Failure> {
         for needed in kind.needs(range.from..range.to) {
-            let (mut from, end) =
-                (needed.start - needed.start % self.unit, needed.end.next_multiple_of(self.unit));
+            let mut from = needed.start - needed.start % self.unit;
+            let end = needed.end.next_multiple_of(self.unit);
             while from < end {
                 let to = (from + 1).next_multiple_of(REGION_BYTES).min(end);
                 self.settle(Range { from, to }).await?;

@@ -17,7 +17,8 @@ impl Head {
         // Any replica's list will do, because it includes the blocks that are damaged on all replicas.
         let link = self.links.values().next().filter(|_| self.core.sync().is_ready);
         let Some((link, _)) = link else { return drop(done.send(Err("the volume is not open yet".into()))) };
-        let (link, events) = (link.clone(), self.events.clone());
+        let link = link.clone();
+        let events = self.events.clone();
         tokio::spawn(async move {
             let zeroed = run(&link, &events).await;
             drop(done.send(zeroed.map_err(|error| format!("the damaged blocks cannot be zeroed: {error}"))));

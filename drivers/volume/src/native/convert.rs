@@ -91,12 +91,14 @@ impl Conversions {
     }
 
     pub(super) fn start(&self, copies: &Copies, order: &EnsureReplica) {
-        let (volume, target) = (order.volume, (order.epoch, order.storage.format, order.storage.flattens));
+        let volume = order.volume;
+        let target = (order.epoch, order.storage.format, order.storage.flattens);
         if self.entries().get(&volume).is_some_and(|entry| entry.target == target) {
             return;
         }
         self.cancel(volume);
-        let (is_over, percent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU8::new(0)));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let percent = Arc::new(AtomicU8::new(0));
         let conversion = Conversion {
             copies: copies.clone(),
             order: order.clone(),
@@ -109,7 +111,8 @@ impl Conversions {
         tokio::spawn(async move {
             let mut failures = 0;
             while conversion.ensure_wanted().is_ok() {
-                let (turn, attempt) = (turn.clone().lock_owned().await, conversion.clone());
+                let turn = turn.clone().lock_owned().await;
+                let attempt = conversion.clone();
                 let (done, result) = tokio::sync::oneshot::channel();
                 std::thread::spawn(move || {
                     drop(done.send(block_on(attempt.run())));
@@ -177,7 +180,9 @@ impl Conversion {
     }
 
     async fn convert(&self) -> io::Result<()> {
-        let (paths, volume, place) = (&self.copies.paths, self.order.volume, place::dir_of_file(&self.dir()));
+        let paths = &self.copies.paths;
+        let volume = self.order.volume;
+        let place = place::dir_of_file(&self.dir());
         // Unpack the base image before taking the replica's lock, because unpacking can take minutes.
         image::raw(paths, &self.order)?;
         let image_times = flatten::image_times(&self.dir());
@@ -189,7 +194,8 @@ impl Conversion {
         source.next_round().await?;
         let mut target = self.order.clone();
         if target.storage.flattens {
-            (target.base, source.first_round) = (None, map::Selection::Data);
+            target.base = None;
+            source.first_round = map::Selection::Data;
         }
         let store = self.copies.create_store(&target, &place, source.connect().await?.1).await?;
         drop(turn);
@@ -239,8 +245,10 @@ impl Conversion {
 
     /// Copies the blocks of the current conversion round, and flushes. Returns the number of bytes copied.
     async fn copy(&self, source: &Source<'_>, replica: &Replica) -> io::Result<u64> {
-        let (mut blocks, (mut stream, size)) = (source.blocks().await?, source.connect().await?);
-        let (bytes, place) = (blocks.bytes(), place::dir_of_file(&self.dir()));
+        let mut blocks = source.blocks().await?;
+        let (mut stream, size) = source.connect().await?;
+        let bytes = blocks.bytes();
+        let place = place::dir_of_file(&self.dir());
         replica.store().grow(size).await?;
         let mut copied = 0_u64;
         while let Some(range) = blocks.take_first(PIECE_BYTES) {
@@ -289,7 +297,9 @@ impl Conversion {
 
     /// Copies the last changes, and switches to the converted file. The caller holds the replica's lock.
     async fn finish(&self, mut source: Source<'_>, replica: Replica) -> io::Result<()> {
-        let (paths, volume, files) = (&self.copies.paths, self.order.volume, self.files());
+        let paths = &self.copies.paths;
+        let volume = self.order.volume;
+        let files = self.files();
         source.verify()?;
         // Refuse a file that may have been restored from a backup. The converted file gets a fresh stamp
         // (metadata file), which would erase the signs of the restore.

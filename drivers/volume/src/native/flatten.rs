@@ -26,7 +26,8 @@ pub(super) fn image_times(dir: &Path) -> ImageTimes {
 pub(super) fn verify_copied(paths: &Paths, order: &EnsureReplica, before: ImageTimes) -> io::Result<()> {
     let Some((_, digest)) = order.base else { return Ok(()) };
     let dir = paths.copy(order.volume, order.epoch);
-    let (base, unpacked) = (dir.join(BASE), dir.join(image::UNPACKED));
+    let base = dir.join(BASE);
+    let unpacked = dir.join(image::UNPACKED);
     verify_image(&dir, order)?;
     if unpacked.try_exists()? {
         image::repair_unpacked(paths, &base, digest, &unpacked)?;
@@ -49,7 +50,8 @@ pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> 
 
 pub(super) fn has_digest(file: &Path, digest: scp_model::Digest) -> io::Result<bool> {
     let mut hash = Sha256::new();
-    let (mut image, mut piece) = (fs::File::open(file)?, vec![0; 1 << 20]);
+    let mut image = fs::File::open(file)?;
+    let mut piece = vec![0; 1 << 20];
     while let count @ 1.. = io::Read::read(&mut image, &mut piece)? {
         hash.update(&piece[..count]);
         if !scp_store::is_zero(&piece[..count]) {

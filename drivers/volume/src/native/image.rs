@@ -37,7 +37,8 @@ pub(super) fn shared_dir(paths: &Paths) -> PathBuf {
 /// The image of a replica as a raw file. This blocks while the image is unpacked.
 pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<PathBuf>> {
     let dir = paths.copy(order.volume, order.epoch);
-    let (base, own) = (dir.join(BASE), dir.join(UNPACKED));
+    let base = dir.join(BASE);
+    let own = dir.join(UNPACKED);
     let digest = match order.base {
         None => return Ok(None),
         Some((ImageFormat::Raw | ImageFormat::Iso, _)) => return Ok(Some(base)),

@@ -81,7 +81,9 @@ pub fn maintain_image(
 }
 
 fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
-    let (own, shared, before) = (dir.join(CHECKSUMS), shared(paths, dir, digest), image_times(dir));
+    let own = dir.join(CHECKSUMS);
+    let shared = shared(paths, dir, digest);
+    let before = image_times(dir);
     replace_with(&own, Readers::Owner, |file| {
         let image = fs::File::open(dir.join(raw_name(dir)))?;
         VerifiedImage::write_checksums(&image, file, background::spend_blocking)?;
@@ -98,7 +100,9 @@ fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<
 }
 
 fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
-    let (base, unpacked, stored) = (dir.join(BASE), dir.join(UNPACKED), bases.join(format!("{digest}.img")));
+    let base = dir.join(BASE);
+    let unpacked = dir.join(UNPACKED);
+    let stored = bases.join(format!("{digest}.img"));
     // Drop the image from the page cache first. Replicas use direct I/O, so cached pages could hide the damage that they see.
     fadvise(fs::File::open(dir.join(raw_name(dir)))?, 0, None, Advice::DontNeed)?;
     if !has_digest(&base, digest).unwrap_or(false) {

@@ -158,7 +158,8 @@ impl Copies {
         size_bytes: u64,
     ) -> io::Result<Store> {
         let key = self.native.key(order, order.storage.format)?;
-        let (cipher, engine) = (key.map(|key| Rc::new(Cipher::new(key.bytes()))), Engine::threads());
+        let cipher = key.map(|key| Rc::new(Cipher::new(key.bytes())));
+        let engine = Engine::threads();
         let image = match image::raw(&self.paths, order)? {
             Some(image) => Some(Rc::new(FileDisk::new(fs::File::open(image)?, &engine)?) as Rc<dyn Disk>),
             None => None,
@@ -178,7 +179,8 @@ impl Copies {
 
     /// Starts the process of a file that has passed its check. It serves no head yet.
     pub(crate) async fn start_native(&self, order: &EnsureReplica, files: &ReplicaFiles) -> io::Result<()> {
-        let (paths, volume) = (&self.paths, order.volume);
+        let paths = &self.paths;
+        let volume = order.volume;
         let file = paths.copy(volume, order.epoch).join(FILE);
         let header = header_of(&file)?;
         let key = self.native.key(order, format_of(&header))?;
@@ -188,7 +190,8 @@ impl Copies {
             fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
         }
         let base = if header.image_bytes > 0 { order.base } else { None };
-        let (own_paths, own_order) = (paths.clone(), EnsureReplica { base, ..order.clone() });
+        let own_paths = paths.clone();
+        let own_order = EnsureReplica { base, ..order.clone() };
         let image = tokio::task::spawn_blocking(move || image::raw(&own_paths, &own_order));
         let config = daemon::Config {
             image: image.await.map_err(io::Error::other)??,

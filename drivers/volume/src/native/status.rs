@@ -35,7 +35,8 @@ impl Status {
     /// Writes changes to the log of `scpd`, because the log of the replica's process does not survive a
     /// reboot.
     pub(crate) fn log_changes(&self, volume: ResourceId, before: Option<&Self>) {
-        let (now, offsets) = (self.file.storage, &self.damaged_offsets);
+        let now = self.file.storage;
+        let offsets = &self.damaged_offsets;
         let is_known = before.is_some_and(|before| {
             before.file.storage.damaged_blocks == now.damaged_blocks && before.damaged_offsets == *offsets
         });

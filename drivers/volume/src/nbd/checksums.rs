@@ -85,10 +85,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
     /// taken.
     pub async fn differences(&mut self, other: &mut Self) -> io::Result<Blocks> {
         self.differing(other, Kind::Flush, 0, 0).await?;
-        let (size, mut blocks) = (self.size.max(other.size), Blocks::default());
+        let size = self.size.max(other.size);
+        let mut blocks = Blocks::default();
         for first in (0..size.div_ceil(REGION_BYTES)).step_by(NUMBERS_MAX as usize) {
             for region in self.differing(other, Kind::RegionDigests, first, NUMBERS_MAX).await? {
-                let (region, count) = (first + region, (REGION_BYTES / BLOCK_BYTES) as u32);
+                let region = first + region;
+                let count = (REGION_BYTES / BLOCK_BYTES) as u32;
                 for block in self.differing(other, Kind::BlockDigests, region, count).await? {
                     let from = region * REGION_BYTES + block * BLOCK_BYTES;
                     blocks.insert(Range { from, to: from + BLOCK_BYTES });

@@ -22,7 +22,8 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
         return Err(invalid("what came is no answer to an NBD option"));
     }
     let _option = from.read_u32().await?;
-    let (kind, length) = (from.read_u32().await?, from.read_u32().await?);
+    let kind = from.read_u32().await?;
+    let length = from.read_u32().await?;
     if length > OPTION_BYTES_MAX {
         return Err(invalid("the answer to an NBD option is too long"));
     }

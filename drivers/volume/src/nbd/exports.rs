@@ -69,10 +69,12 @@ pub async fn negotiate<T>(
         [&SERVER_MAGIC.to_be_bytes()[..], &OPTION_MAGIC.to_be_bytes(), &HANDSHAKE_FLAGS.to_be_bytes()];
     stream.write_all(&greeting.concat()).await?;
     stream.read_u32().await?;
-    let (mut is_structured, mut context) = (false, None);
+    let mut is_structured = false;
+    let mut context = None;
     loop {
-        let (magic, requested, length) =
-            (stream.read_u64().await?, stream.read_u32().await?, stream.read_u32().await?);
+        let magic = stream.read_u64().await?;
+        let requested = stream.read_u32().await?;
+        let length = stream.read_u32().await?;
         if magic != OPTION_MAGIC || length > OPTION_BYTES_MAX {
             return Err(invalid("the client sent no valid NBD option"));
         }

@@ -87,7 +87,8 @@ pub async fn blocks(
     let (size, context) = client::open_with_context(stream, export, selection.context()).await?;
     ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
     while !chunk(stream).await?.is_last {}
-    let (mut blocks, mut from) = (Blocks::default(), 0);
+    let mut blocks = Blocks::default();
+    let mut from = 0;
     while from < size {
         let bytes = u32::try_from((size - from).min(ASKED_BYTES)).expect("it is at most a GiB");
         ask(stream, Request { kind: Kind::BlockStatus, handle: 0, from, bytes }).await?;
@@ -183,7 +184,8 @@ async fn ask(stream: &mut (impl AsyncWrite + Unpin), request: Request) -> io::Re
 /// The start of a structured reply that has one chunk.
 pub fn last_chunk_header(kind: u16, handle: u64, bytes: usize) -> Vec<u8> {
     let bytes = u32::try_from(bytes).expect("a reply is no longer than the largest request");
-    let (magic, flags) = (STRUCTURED_MAGIC.to_be_bytes(), IS_LAST.to_be_bytes());
+    let magic = STRUCTURED_MAGIC.to_be_bytes();
+    let flags = IS_LAST.to_be_bytes();
     [&magic[..], &flags, &kind.to_be_bytes(), &handle.to_be_bytes(), &bytes.to_be_bytes()].concat()
 }
 
@@ -209,7 +211,8 @@ pub(super) async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<C
     if magic != STRUCTURED_MAGIC {
         return Err(invalid("what came is no NBD reply"));
     }
-    let (flags, kind) = (stream.read_u16().await?, stream.read_u16().await?);
+    let flags = stream.read_u16().await?;
+    let kind = stream.read_u16().await?;
     let handle = stream.read_u64().await?;
     let length = stream.read_u32().await?;
     if length > CHUNK_BYTES_MAX {

@@ -46,7 +46,8 @@ pub struct Pipeline {
 impl Pipeline {
     /// Starts the pipeline on a `stream` that has finished its handshake. Reads need structured replies.
     pub fn start(stream: impl Stream + 'static, in_flight_max: usize) -> Self {
-        let ((calls, queue), failure) = (mpsc::channel(in_flight_max), Arc::new(OnceLock::new()));
+        let (calls, queue) = mpsc::channel(in_flight_max);
+        let failure = Arc::new(OnceLock::new());
         let task = tokio::spawn(run(stream, queue, failure.clone())).abort_handle();
         Self { calls, slots: Semaphore::new(in_flight_max), failure, task }
     }
@@ -54,7 +55,8 @@ impl Pipeline {
     /// Returns the data of the reply. It may be cancelled.
     pub async fn call(&self, kind: Kind, from: u64, bytes: u32, payload: Bytes) -> io::Result<Bytes> {
         let _slot = self.slots.acquire().await.map_err(io::Error::other)?;
-        let (request, (reply, replied)) = (Request { kind, handle: 0, from, bytes }, oneshot::channel());
+        let request = Request { kind, handle: 0, from, bytes };
+        let (reply, replied) = oneshot::channel();
         let exchange = async {
             self.calls.send(Call { request, payload, reply }).await.ok()?;
             replied.await.ok()
@@ -83,7 +85,8 @@ impl Drop for Pipeline {
 /// Drives the connection. On failure it records the error before dropping the pending calls, so that their
 /// callers find the error when they wake.
 async fn run(stream: impl Stream, mut queue: mpsc::Receiver<Call>, failure: Arc<OnceLock<io::Error>>) {
-    let ((from, to), sent) = (tokio::io::split(stream), Mutex::new(HashMap::new()));
+    let (from, to) = tokio::io::split(stream);
+    let sent = Mutex::new(HashMap::new());
     let ended = tokio::select! {
         ended = send(to, &mut queue, &sent) => ended,
         ended = receive(BufReader::new(from), &sent) => ended,

@@ -32,7 +32,8 @@ pub async fn greet(
         if stream.read_u64().await? != OPTION_MAGIC {
             return Err(invalid("what came is no NBD option"));
         }
-        let (asked, length) = (stream.read_u32().await?, stream.read_u32().await?);
+        let asked = stream.read_u32().await?;
+        let length = stream.read_u32().await?;
         if length > OPTION_BYTES_MAX {
             return Err(invalid("an NBD option is too long"));
         }

@@ -69,7 +69,8 @@ impl SnapshotDirectory for Directory {
     }
 
     fn remove(&self, number: u64, failure: Option<String>) -> LocalBoxFuture<'_, ()> {
-        let (path, is_urgent) = (path(&self.place, number), failure.is_some());
+        let path = path(&self.place, number);
+        let is_urgent = failure.is_some();
         if let Some(failure) = failure {
             tracing::warn!(%failure, "the replica has discarded its snapshots");
         }

@@ -51,8 +51,8 @@ impl Call {
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         // Read unbuffered, because NBD data may follow.
-        let (mut reader, mut line) =
-            (BufReader::with_capacity(1, stream.take(ANSWER_BYTES_MAX)), String::new());
+        let mut reader = BufReader::with_capacity(1, stream.take(ANSWER_BYTES_MAX));
+        let mut line = String::new();
         patience::timeout(REPLY_TIMEOUT, reader.read_line(&mut line)).await??;
         match line.split_once([' ', '\n']) {
             Some(("done", _)) => Ok(()),

@@ -73,7 +73,8 @@ pub(crate) async fn receive(
     source: &FrozenVolume,
     may_continue: &dyn Fn() -> io::Result<()>,
 ) -> io::Result<()> {
-    let (store, size_bytes) = (replica.store(), source.size_bytes());
+    let store = replica.store();
+    let size_bytes = source.size_bytes();
     may_continue()?;
     let snapshot = replica.begin_receive(SnapshotSpec { id: tag.id, index: tag.index, size_bytes }).await?;
     for batch in batches(size_bytes) {
@@ -131,7 +132,8 @@ pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &Froz
 async fn data_bytes(source: &FrozenVolume, segments: &[Segment]) -> io::Result<u64> {
     let mut chunks = 0;
     for segment in segments {
-        let (first, count) = (segment.offset / CHUNK_BYTES, segment.length.div_ceil(CHUNK_BYTES) as usize);
+        let first = segment.offset / CHUNK_BYTES;
+        let count = segment.length.div_ceil(CHUNK_BYTES) as usize;
         let digests = source.digests(Kind::SnapshotChunks, first, count).await?;
         chunks += digests.iter().filter(|digest| **digest != 0).count() as u64;
     }
@@ -183,7 +185,8 @@ pub(crate) async fn revert(
     progress: &(dyn Fn(u64) + Send + Sync),
 ) -> io::Result<u64> {
     let (mut writer, runs) = plan_revert(paths, revert, source, progress).await?;
-    let (size_bytes, mut written) = (writer.size_bytes(), 0);
+    let size_bytes = writer.size_bytes();
+    let mut written = 0;
     for run in runs {
         let data = run.read(source, size_bytes).await?;
         writer.overwrite(run.chunks.start * CHUNK_BYTES, &data).await?;
@@ -196,7 +199,8 @@ pub(crate) async fn revert(
 
 /// Fails unless the source is in sync, because only then do its digests describe the volume.
 async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
-    let (head, node) = (orders::ask(&paths.head_socket(revert.volume)).await?, revert.from.0);
+    let head = orders::ask(&paths.head_socket(revert.volume)).await?;
+    let node = revert.from.0;
     let is_lost = head.sync.lost.contains(&node) || head.sync.refused.contains(&node);
     if head.epoch == revert.head && head.sync.revision == revert.revision && !is_lost {
         return Ok(());
@@ -216,7 +220,8 @@ fn ensure_fits(needed: u64, free: u64) -> io::Result<()> {
     if needed <= free {
         return Ok(());
     }
-    let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+    let needed = needed.div_ceil(1 << 20);
+    let free = free >> 20;
     let why = format!(
         "the volume may need {needed} MiB, and the replica's disk has {free} MiB free; see: scpctl storage list"
     );

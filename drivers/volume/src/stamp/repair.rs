@@ -32,7 +32,8 @@ impl ReplicaFiles {
     /// Rebuilds a damaged stamp. If a daemon is running with a trusted file, its mark (last numbered flush) is used. Otherwise
     /// the mark defaults to `required`, and the stamp is flagged as doubtful, so that any intact replica is preferred.
     pub(crate) fn repair_stamp(&self, required: Option<Mark>) -> io::Result<()> {
-        let (path, disk) = (self.stamp_path(), file_in(&self.dir));
+        let path = self.stamp_path();
+        let disk = file_in(&self.dir);
         if !matches!(find_stamp(&path)?, Found::Damaged)
             || native::is_native(&disk) && native::header_of(&disk).is_err()
         {

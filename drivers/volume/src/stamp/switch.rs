@@ -38,7 +38,8 @@ impl ReplicaFiles {
     /// Otherwise deletes the conversion's leftovers.
     pub(crate) fn finish_switch(&self) -> io::Result<()> {
         let place = place::dir_of_file(&self.dir);
-        let (file, next) = (place.join(FILE), read_stamp(&place.join(NEXT))?);
+        let file = place.join(FILE);
+        let next = read_stamp(&place.join(NEXT))?;
         let inode = found(fs::metadata(&file))?.map(|file| file.ino());
         if let Some(next) = next.filter(|next| Some(next.inode) == inode) {
             sync_dir(&place)?;

@@ -138,7 +138,8 @@ impl Locks {
 
     /// Writes to a locked file. Returns the number of bytes written, or `None` if the file is not locked.
     pub async fn write(&self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>> {
-        let (mut turn, bytes) = (self.turn().await, bytes.to_vec());
+        let mut turn = self.turn().await;
+        let bytes = bytes.to_vec();
         detached(async move { turn.0.write(inode, offset, &bytes).await }).await.map_err(errno)
     }
 
@@ -184,7 +185,8 @@ impl Share {
 
     /// Waits for the lock. The server does not call back, so it is polled. A signal ends the wait.
     pub async fn lock(&self, lock: Lock, kind: Kind, caller: Caller) -> Result<()> {
-        let (mut interval, mut interrupted) = (POLL_INTERVAL_MIN, std::pin::pin!(caller.interrupted()));
+        let mut interval = POLL_INTERVAL_MIN;
+        let mut interrupted = std::pin::pin!(caller.interrupted());
         let mut refused_at = None;
         loop {
             let unlocked = self.locks.unlocked.notified();
@@ -222,7 +224,8 @@ impl Share {
 
     /// Returns the lock that conflicts with this one.
     pub async fn conflict(&self, lock: Lock, kind: Kind) -> Result<Option<(Range, Kind)>> {
-        let (file, mut turn) = (self.handle(lock.inode).await?, self.locks.turn().await);
+        let file = self.handle(lock.inode).await?;
+        let mut turn = self.locks.turn().await;
         detached(async move { turn.0.test(&file, lock, kind).await }).await.map_err(errno)
     }
 

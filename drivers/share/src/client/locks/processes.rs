@@ -45,8 +45,8 @@ fn group_of(pid: Pid) -> Option<Pid> {
 /// Whether a process has the file open, judging only by inode numbers, so that no request goes to the mount.
 /// Half of our inode number is a hash, so files on other file systems do not match.
 fn has_open(pid: Pid, inode: u64) -> bool {
-    let (files, line) =
-        (fs::read_dir(format!("/proc/{}/fdinfo", pid.as_raw_nonzero())), format!("ino:\t{inode}"));
+    let files = fs::read_dir(format!("/proc/{}/fdinfo", pid.as_raw_nonzero()));
+    let line = format!("ino:\t{inode}");
     let mut all =
         files.into_iter().flatten().flatten().filter_map(|file| fs::read_to_string(file.path()).ok());
     all.any(|info| info.lines().any(|other| other == line))

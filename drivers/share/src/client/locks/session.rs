@@ -80,7 +80,8 @@ impl Session {
                 Results::new(self.nfs.compound(&operations.compound(Some((id, *sequence)))).await);
             match results.advance() {
                 Some(OK) => {
-                    (*sequence, self.renewed) = (sequence.wrapping_add(1), sent);
+                    *sequence = sequence.wrapping_add(1);
+                    self.renewed = sent;
                     results.fixed::<36>().ok_or(MALFORMED)?;
                 }
                 Some(DELAY) => {}

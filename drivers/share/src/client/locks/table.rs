@@ -55,7 +55,8 @@ struct Holder {
 
 impl Holder {
     fn new(file: &nfs_fh3) -> Self {
-        let (file, ranges) = (file.clone(), Ranges::default());
+        let file = file.clone();
+        let ranges = Ranges::default();
         Self {
             file,
             descriptor: 0,
@@ -290,7 +291,8 @@ impl Table {
     async fn start_session(&mut self) -> Result<(), Failure> {
         self.holders.values_mut().for_each(|holder| (holder.open, holder.locks) = (None, None));
         self.session.open().await?;
-        let (session, mut expired) = (&mut self.session, Vec::new());
+        let session = &mut self.session;
+        let mut expired = Vec::new();
         for (&(inode, number), holder) in self.holders.iter_mut().filter(|it| !it.1.is_lost) {
             let owner = Owner { client: session.client, inode, number };
             if holder.has_expired || !holder.restore(session, owner, true).await? {

@@ -211,7 +211,9 @@ impl Results {
 
     /// Reads the conflicting lock.
     pub fn conflict(&mut self) -> Option<(Range, Kind)> {
-        let (first, length, [kind]) = (self.long()?, self.long()?, self.words()?);
+        let first = self.long()?;
+        let length = self.long()?;
+        let [kind] = self.words()?;
         // Ganesha gives the length 0 for a lock to the end of the file.
         let last = first.saturating_add(length.wrapping_sub(1)).min(Range::ALL.last);
         Some((Range { first, last }, if kind % 2 == 1 { Kind::Shared } else { Kind::Exclusive }))

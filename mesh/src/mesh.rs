@@ -377,6 +377,11 @@ impl Shared {
 
     /// Runs a task until it is done or the mesh is shut down.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's task is compiled once and not for each caller.
+    fn spawn_boxed(&self, task: futures::future::BoxFuture<'static, ()>) {
         let cancel = self.cancel.clone();
         self.tasks.spawn(async move {
             tokio::select! {

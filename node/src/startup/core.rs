@@ -11,7 +11,7 @@
 use std::{future::Future, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use scp_mesh::{Members, Observer, Transport, gossip::cell::Roster, observe::Watchlist};
 use scp_model::op::Failing;
 use scp_raft::{Disk, Raft, Role, StartError};
@@ -220,6 +220,11 @@ impl Core {
     /// half-working node would keep its duties without performing them, whereas a dead one is replaced by its
     /// peers and restarted by its service manager. VMs keep running.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(task.boxed());
+    }
+
+    /// Not generic, so that tokio's task is compiled once and not for each loop.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         self.tasks.spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 tracing::error!("a loop of this node panicked; the process ends");

@@ -17,6 +17,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
+use futures::FutureExt;
 use scp_cluster::ServiceHealth;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -68,12 +69,12 @@ impl Services {
         self.0.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Runs a service until `stop` is cancelled.
+    /// Runs a service until `stop` is cancelled. Its futures are boxed, so that all services share the code around them.
     pub async fn run<S: Service>(self, mut service: S, stop: CancellationToken) {
         self.records().insert(S::NAME, Record::default());
-        let mut due = stop.run_until_cancelled(service.ready()).await;
+        let mut due = stop.run_until_cancelled(service.ready().boxed()).await;
         while due.is_some() {
-            let round = timeout(S::DEADLINE, service.reconcile());
+            let round = timeout(S::DEADLINE, service.reconcile().boxed());
             let outcome = match S::FINISHES_ROUND {
                 true => Some(round.await),
                 false => stop.run_until_cancelled(round).await,
@@ -90,7 +91,7 @@ impl Services {
                     () = sleep(S::RETRY), if has_failed => {}
                 }
             };
-            due = stop.run_until_cancelled(pause).await;
+            due = stop.run_until_cancelled(pause.boxed()).await;
         }
     }
 

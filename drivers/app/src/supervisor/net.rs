@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use rustix::{
     process::Pid,
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -143,20 +144,23 @@ pub(super) fn serve<L: Listener, F: Future<Output = io::Result<()>> + Send + 'st
     handle: impl Fn(L::Stream) -> F + Send + 'static,
 ) -> tokio::task::JoinHandle<()> {
     let permits = Arc::new(Semaphore::new(connections_max));
-    tokio::spawn(async move {
+    let accepting = async move {
         while let Ok(permit) = permits.clone().acquire_owned().await {
             let Ok(stream) = listener.next().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let connection = handle(stream);
-            tokio::spawn(async move {
+            let serving = async move {
                 // Ignore the error: it closes the connection, and the peer cannot be told more.
                 let _ = connection.await;
                 drop(permit);
-            });
+            };
+            tokio::spawn(serving.boxed());
         }
-    })
+    };
+    // The boxes give all listeners and connections one type of task, which is compiled once.
+    tokio::spawn(accepting.boxed())
 }
 
 #[derive(Clone, Copy)]

@@ -8,6 +8,7 @@ use fuser::{
     FileAttr, FileType, Filesystem, KernelConfig, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, consts,
 };
+use futures::FutureExt;
 use nfs3_types::nfs3::{Nfs3Option, fattr3, ftype3, nfstime3, sattr3, set_atime, set_mtime};
 use rustix::io::{Errno, Result};
 use tokio::runtime::Handle;
@@ -97,7 +98,8 @@ macro_rules! spawn {
         let $share = $mount.share.clone();
         let $caller = Caller::of($request);
         let losses = $share.locks.losses();
-        $mount.runtime.spawn(async move {
+        // The box gives all requests one type of task, which is compiled once.
+        $mount.runtime.spawn(FutureExt::boxed(async move {
             let result: Result<_> = tokio::select! {
                 result = LOSSES.scope(losses, async { $work }) => result,
                 () = $caller.killed() => Err(Errno::INTR),
@@ -106,7 +108,7 @@ macro_rules! spawn {
                 Ok($result) => $answer,
                 Err(error) => $reply.error(error.raw_os_error()),
             }
-        });
+        }));
     }};
 }
 

@@ -53,7 +53,7 @@ impl Envelope {
 /// Deserialises a part of a body. An error names the field by its path below `key`.
 pub(super) fn typed<T: DeserializeOwned>(key: &str, value: Value) -> Result<T> {
     // Refuse an array for a struct, because serde would take its items as the fields in order.
-    let accepts = |value: Value| serde_json::from_value::<T>(value).is_ok();
+    let accepts = |value: Value| serde_path_to_error::deserialize::<_, T>(value).is_ok();
     if value.is_array() && accepts(Map::new().into()) && !accepts(0.into()) {
         return Err(Fault::bad_request(format!("Invalid input for {key}: expected an object.")));
     }

@@ -10,7 +10,11 @@ use axum::{
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::{faults, idempotency::BodySum, problem::Code};
+use super::{
+    faults::{self, ParseError, Parser},
+    idempotency::BodySum,
+    problem::Code,
+};
 use crate::v1::{BODY_BYTES_MAX, Problem};
 
 /// Timeout for reading a JSON body. The body is small, and the whole request times out after 30 s.
@@ -37,67 +41,69 @@ pub struct Body<T>(pub T);
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, server: &S) -> Result<Self, Problem> {
-        let sum = request.extensions().get::<BodySum>().cloned();
-        let bytes_max = request.extensions().get().map_or(BODY_BYTES_MAX, |Limit(bytes)| *bytes);
-        let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let media = media.unwrap_or_default().split(';').next().unwrap_or_default().trim();
-        if !media.eq_ignore_ascii_case("application/json") {
-            return Err(Problem::new(Code::MediaType, format!("the body is {media:?}, not JSON"))
-                .remedy("Send Content-Type: application/json"));
-        }
-        let slow = || {
-            Problem::new(
-                Code::SlowBody,
-                format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs()),
-            )
-            .remedy("Nothing was changed. Send the complete request again.")
-        };
-        let read = timeout(BODY_TIMEOUT, Bytes::from_request(request, server)).await.map_err(|_| slow())?;
-        let bytes = read.map_err(|rejection| match rejection.status() {
-            StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new(Code::TooLarge, format!("a body has at most {bytes_max} bytes"))
-            }
-            _ => Problem::new(Code::MalformedRequest, rejection.body_text()),
-        })?;
-        if let Some(sum) = sum {
-            sum.set(&bytes);
-        }
-        parse(&bytes).map(Self)
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        let bytes = read(request).await?;
+
+        let mut body = None;
+        parse(&bytes, &mut faults::parser_into(&mut body))?;
+        Ok(Self(body.expect("a parser that succeeds stores its value")))
     }
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+async fn read(request: Request) -> Result<Bytes, Problem> {
+    let sum = request.extensions().get::<BodySum>().cloned();
+    let bytes_max = request.extensions().get().map_or(BODY_BYTES_MAX, |Limit(bytes)| *bytes);
+    let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media = media.unwrap_or_default().split(';').next().unwrap_or_default().trim();
+    if !media.eq_ignore_ascii_case("application/json") {
+        return Err(Problem::new(Code::MediaType, format!("the body is {media:?}, not JSON"))
+            .remedy("Send Content-Type: application/json"));
+    }
+    let slow = || {
+        Problem::new(Code::SlowBody, format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs()))
+            .remedy("Nothing was changed. Send the complete request again.")
+    };
+    let read = timeout(BODY_TIMEOUT, Bytes::from_request(request, &())).await.map_err(|_| slow())?;
+    let bytes = read.map_err(|rejection| match rejection.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            Problem::new(Code::TooLarge, format!("a body has at most {bytes_max} bytes"))
+        }
+        _ => Problem::new(Code::MalformedRequest, rejection.body_text()),
+    })?;
+    if let Some(sum) = sum {
+        sum.set(&bytes);
+    }
+    Ok(bytes)
+}
+
+fn parse(bytes: &[u8], parser: &mut Parser<'_>) -> Result<(), Problem> {
     // Skip the byte order mark that Notepad and PowerShell write.
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     // Require an object, because serde would also accept an array as the fields in order.
     if bytes.trim_ascii_start().first() != Some(&b'{') {
         return Err(Problem::new(Code::MalformedRequest, "the body is not a JSON object"));
     }
+
     let mut source = serde_json::Deserializer::from_slice(bytes);
-    let value = match serde_path_to_error::deserialize(&mut source) {
-        Ok(value) => value,
-        Err(error) => return not_taken(bytes, &error),
-    };
-    source.end().map_err(|error| malformed(&error))?;
-    Ok(value)
+    match parser(&mut source) {
+        Ok(()) => source.end().map_err(|error| malformed(&error)),
+        Err(error) => retry_or_explain(bytes, &error, parser),
+    }
 }
 
 /// Handles a body that failed to deserialise: retries with numbers like `1.0` read as integers, and otherwise
 /// reports all invalid fields. This path is rare, so it may be slow.
-fn not_taken<T: DeserializeOwned>(
-    bytes: &[u8],
-    error: &serde_path_to_error::Error<serde_json::Error>,
-) -> Result<T, Problem> {
+fn retry_or_explain(bytes: &[u8], error: &ParseError, parser: &mut Parser<'_>) -> Result<(), Problem> {
     let path = error.path().to_string();
     if !matches!(error.inner().classify(), serde_json::error::Category::Data) {
         return Err(malformed(error.inner()));
     }
     let body: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| malformed(&error))?;
-    if let Some(value) = faults::with_whole_numbers(&body) {
-        return Ok(value);
+    if faults::parses_with_whole_numbers(&body, parser) {
+        return Ok(());
     }
-    let all = faults::all::<T>(body);
+
+    let all = faults::all(body, parser);
     let field = if path == "." { "body" } else { &path };
     Err(if all.is_empty() {
         Problem::invalid_field(field, error.inner().to_string())

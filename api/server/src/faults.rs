@@ -3,8 +3,8 @@
 //! serde stops at the first error. This module therefore substitutes a value of an accepted type and parses the body again,
 //! until no error remains or no substitution helps.
 
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Deserializer, Value, de::SliceRead, json};
 
 use crate::v1::InvalidField;
 
@@ -23,10 +23,30 @@ const KINDS: [(&str, &str); 8] = [
     ("f", "a number"),
 ];
 
+pub(super) type ParseError = serde_path_to_error::Error<serde_json::Error>;
+
+/// Parses JSON as the type of one route's body. Nothing else depends on that type, so each type's deserialiser is compiled once.
+pub(super) type Parser<'a> = dyn FnMut(&mut Deserializer<SliceRead<'_>>) -> Result<(), ParseError> + 'a;
+
+/// A [`Parser`] that stores each value that it has parsed.
+pub(super) fn parser_into<T: DeserializeOwned>(
+    parsed: &mut Option<T>,
+) -> impl FnMut(&mut Deserializer<SliceRead<'_>>) -> Result<(), ParseError> {
+    move |source| {
+        *parsed = Some(serde_path_to_error::deserialize(source)?);
+        Ok(())
+    }
+}
+
+fn parse(body: &Value, parser: &mut Parser<'_>) -> Result<(), ParseError> {
+    let text = body.to_string();
+    parser(&mut Deserializer::from_slice(text.as_bytes()))
+}
+
 /// Parses a body in which integers are written like `1.0`, as some languages write all numbers.
-pub(super) fn with_whole_numbers<T: DeserializeOwned>(body: &Value) -> Option<T> {
+pub(super) fn parses_with_whole_numbers(body: &Value, parser: &mut Parser<'_>) -> bool {
     let mut body = body.clone();
-    make_whole(&mut body).then(|| serde_json::from_value(body).ok())?
+    make_whole(&mut body) && parse(&body, parser).is_ok()
 }
 
 /// Converts integral floats to integers, and returns whether any was changed.
@@ -52,9 +72,9 @@ struct Fault {
     message: String,
 }
 
-/// Deserialises the body as `T`, and returns the first error.
-fn first<T: DeserializeOwned>(body: &Value) -> Option<Fault> {
-    let error = serde_path_to_error::deserialize::<_, T>(body).err()?;
+/// Parses the body, and returns the first error.
+fn first(body: &Value, parser: &mut Parser<'_>) -> Option<Fault> {
+    let error = parse(body, parser).err()?;
     let mut place: Vec<String> = error
         .path()
         .iter()
@@ -64,11 +84,35 @@ fn first<T: DeserializeOwned>(body: &Value) -> Option<Fault> {
             serde_path_to_error::Segment::Enum { .. } | serde_path_to_error::Segment::Unknown => None,
         })
         .collect();
-    let message = error.into_inner().to_string();
+
+    let message = match without_position(error.inner()) {
+        // For text, serde_json says no more about an enum that is neither a string nor a map.
+        message if message == "expected value" => why_no_enum(body, &place).unwrap_or(message),
+        message => message,
+    };
     if message.starts_with("missing field") {
         place.extend(quoted(&message));
     }
     Some(Fault { place, message })
+}
+
+/// The error's message without its line and column, which do not refer to the text that the client sent.
+fn without_position(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    message.strip_suffix(&position).unwrap_or(&message).to_owned()
+}
+
+/// serde's reason why the value at `place` cannot be a variant of any enum.
+fn why_no_enum(body: &Value, place: &[String]) -> Option<String> {
+    #[derive(Deserialize)]
+    enum AnyEnum {}
+
+    let value = place.iter().try_fold(body, |parent, part| match parent {
+        Value::Array(items) => items.get(part.parse::<usize>().ok()?),
+        other => other.get(part),
+    })?;
+    AnyEnum::deserialize(value).err().map(|error| error.to_string())
 }
 
 /// The text between the first pair of backticks.
@@ -77,16 +121,16 @@ fn quoted(message: &str) -> Option<String> {
 }
 
 /// All faults of a body.
-pub(super) fn all<T: DeserializeOwned>(mut body: Value) -> Vec<InvalidField> {
+pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField> {
     make_whole(&mut body);
     let mut found: Vec<InvalidField> = Vec::new();
-    while let Some(fault) = first::<T>(&body).filter(|_| found.len() < FAULTS_MAX) {
+    while let Some(fault) = first(&body, parser).filter(|_| found.len() < FAULTS_MAX) {
         let field = shown(&fault.place);
         if found.iter().any(|known| known.field == field) {
             break;
         }
         found.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
-        match mended::<T>(&body, &fault) {
+        match mended(&body, &fault, parser) {
             Some(better) => body = better,
             None => break,
         }
@@ -108,7 +152,7 @@ fn shown(place: &[String]) -> String {
 }
 
 /// Returns a copy of the body with the invalid value replaced or removed, so that serde can proceed to the next error.
-fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -> Option<Value> {
+fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_>) -> Option<Value> {
     let (last, parents) = place.split_last()?;
     // As the first substitute, try an enum variant that serde's message lists as expected. No substitute
     // helps for an unknown field, which is removed instead.
@@ -131,7 +175,7 @@ fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -
             (Value::Array(items), Some(value)) => *items.get_mut(last.parse::<usize>().ok()?)? = value,
             (_, _) => return None,
         }
-        first::<T>(&body).is_none_or(|next| next.place != *place).then_some(body)
+        first(&body, parser).is_none_or(|next| next.place != *place).then_some(body)
     })
 }
 
@@ -166,7 +210,10 @@ mod tests {
     use crate::v1::{FlavorCreate, UserCreate, VmCreate};
 
     fn told<T: DeserializeOwned>(body: Value) -> Vec<String> {
-        all::<T>(body).into_iter().map(|it| format!("{} {}", it.field, it.why)).collect()
+        all(body, &mut parser_into::<T>(&mut None))
+            .into_iter()
+            .map(|it| format!("{} {}", it.field, it.why))
+            .collect()
     }
 
     #[test]
@@ -193,11 +240,21 @@ mod tests {
     fn a_whole_number_may_have_a_point() {
         let body =
             json!({ "name": "a", "resources": { "vcpus": 1.0, "memory_mib": 512.0, "disk_mib": 1024 } });
-        let flavor: FlavorCreate = with_whole_numbers(&body).expect("it is valid");
+        let mut parsed: Option<FlavorCreate> = None;
+        assert!(parses_with_whole_numbers(&body, &mut parser_into(&mut parsed)));
+        let flavor = parsed.take().expect("it is valid");
         assert_eq!((flavor.resources.vcpus, flavor.resources.memory_mib), (1, 512));
-        assert!(
-            with_whole_numbers::<FlavorCreate>(&json!({ "name": "a", "resources": { "vcpus": 1.5 } }))
-                .is_none()
+
+        let body = json!({ "name": "a", "resources": { "vcpus": 1.5 } });
+        assert!(!parses_with_whole_numbers(&body, &mut parser_into(&mut parsed)));
+    }
+
+    #[test]
+    fn a_number_for_an_enum_is_named() {
+        let grants = json!([{ "project": "default", "role": 7 }]);
+        assert_eq!(
+            told::<UserCreate>(json!({ "name": "a", "password": "x", "grants": grants })),
+            ["grants[0].role is 7, and has to be string or map"]
         );
     }
 
@@ -205,7 +262,7 @@ mod tests {
         #[test]
         fn it_ends_whatever_comes(names in prop::collection::vec("[a-z_]{1,9}", 0..9), number: i64) {
             let fields = names.into_iter().map(|name| (name, json!([number, { "a": null }])));
-            prop_assert!(all::<VmCreate>(Value::Object(fields.collect())).len() <= FAULTS_MAX);
+            prop_assert!(told::<VmCreate>(Value::Object(fields.collect())).len() <= FAULTS_MAX);
         }
     }
 }

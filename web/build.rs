@@ -7,18 +7,10 @@ use std::{
 };
 
 const LOCK: &str = "package-lock.json";
+const MANUAL: &str = "../docs";
 /// The source files and directories from which the console's bundle is built.
-const SOURCES: [&str; 9] = [
-    ".npmrc",
-    "package.json",
-    LOCK,
-    "build.mjs",
-    "catalogs.mjs",
-    "embed.mjs",
-    "manual.mjs",
-    "src",
-    "../docs",
-];
+const SOURCES: [&str; 9] =
+    [".npmrc", "package.json", LOCK, "build.mjs", "catalogs.mjs", "embed.mjs", "manual.mjs", "src", MANUAL];
 
 fn main() -> ExitCode {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
@@ -37,10 +29,16 @@ fn build(out: &Path) -> io::Result<()> {
         fs::remove_dir_all(directory)?;
     }
     fs::create_dir_all(&source)?;
+
+    let is_debug = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
     for name in SOURCES {
-        println!("cargo::rerun-if-changed={name}");
+        // A debug build keeps its manual until the console changes, so that editing a page does not link `scpd` again.
+        if !(is_debug && name == MANUAL) {
+            println!("cargo::rerun-if-changed={name}");
+        }
         copy(Path::new(name), &source.join(name))?;
     }
+
     // Keep the marker of a finished installation inside `node_modules`. `npm ci` deletes that directory
     // first, so an interrupted installation is repeated.
     let installed = source.join("node_modules/.installed-lock");

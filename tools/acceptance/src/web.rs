@@ -1,6 +1,6 @@
 //! The web console's own tools: its type checker and linter, and the scripts that drive Chromium.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{fs, path::PathBuf, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result};
 
@@ -21,6 +21,13 @@ pub fn install() -> Result<()> {
     progress!("installing the console's tools with npm");
     npm(&["ci", "--include=dev", "--ignore-scripts", "--prefer-offline"])?;
     fs::write(&installed, lock).with_context(|| format!("{} cannot be written", installed.display()))
+}
+
+/// Makes the next debug build embed the current manual, whose pages such a build does not watch.
+pub fn refresh_manual() -> Result<()> {
+    let watched = dir().join("manual.mjs");
+    let touched = fs::File::open(&watched).and_then(|file| file.set_modified(SystemTime::now()));
+    touched.with_context(|| format!("{} cannot be touched", watched.display()))
 }
 
 /// Runs a script of `web/package.json`.

@@ -38,6 +38,9 @@ pub fn iso(is_quick: bool) -> Result<()> {
 /// Builds both packages, and returns their paths, `scpctl` first.
 fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     packages::install(&[Step::Build, Step::Package])?;
+    if is_quick {
+        scp_acceptance::web::refresh_manual()?;
+    }
     let binaries = if is_quick { cargo::build_binaries()? } else { cargo::build_release()? };
     let dir = cargo::target_dir()?.join("package");
     let source = dir.join("scp");

@@ -134,6 +134,10 @@ pub fn demo(options: args::Demo) -> Result<()> {
         bail!("--own-disks is for an empty city: cargo xtask demo city --own-disks --keep");
     }
     packages::install(&[Step::Build, Step::Servers])?;
+    if options.part == Part::Console {
+        // One of its tasks reads the manual.
+        crate::web::refresh_manual()?;
+    }
     progress!("compiling scpd and scpctl");
     let mut city = guest::city(&cargo::build_binaries()?, &servers(options.part))?;
     if options.own_disks {

@@ -9,7 +9,10 @@ use std::{
 use anyhow::{Context, Result, bail};
 pub use scp_servers::Binaries;
 
-use crate::packages::{self, Step};
+use crate::{
+    logged,
+    packages::{self, Step},
+};
 
 /// The workspace's root: two folders above this crate.
 pub fn root() -> &'static Path {
@@ -73,7 +76,7 @@ pub fn build_chaos() -> Result<PathBuf> {
 fn build_programs(packages: &[&str], options: &[&str]) -> Result<()> {
     let selected =
         if TESTS_ARE_BUILT.load(Ordering::Relaxed) { &["--workspace", "--tests"] } else { packages };
-    run(cargo(&["build", "--locked", "--bins"]).args(selected).args(options))
+    logged::run("cargo", cargo(&["build", "--locked", "--bins"]).args(selected).args(options))
 }
 
 /// Returns the paths of `scpd` and `scpctl` in a directory.

@@ -18,6 +18,7 @@ mod background;
 pub mod cargo;
 mod console;
 pub mod guest;
+mod logged;
 pub mod packages;
 pub mod progress;
 pub mod python;

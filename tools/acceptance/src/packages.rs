@@ -3,7 +3,7 @@
 //! # Guarantees
 //! - Packages that are already installed cost one `dpkg-query`; nothing is done twice.
 //! - No service is started. Debian enables services for the next boot; those in `NETWORK_SERVICES` are disabled again.
-//! - Each package is printed with its reason before apt runs.
+//! - The missing packages are named before apt runs. apt's output goes to a log, whose end is shown if it fails.
 //! - A package is downgraded to the Debian release's version only when apt cannot install a missing package beside the newer
 //!   one (`qemu-utils` from backports conflicts with the release's `qemu-system-x86`). The downgrade is announced first.
 //! - No other package is removed. A conflict is an error that names both sides.
@@ -11,14 +11,14 @@
 use std::{
     fs,
     path::Path,
-    process::{Command, Stdio},
+    process::Command,
     time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, Result, bail};
 use scp_servers::output;
 
-use crate::progress;
+use crate::{logged, progress};
 
 /// A step that needs packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -285,9 +285,7 @@ pub fn install(steps: &[Step]) -> Result<()> {
     }
     let names: Vec<_> = missing.iter().map(|(_, name, _)| (*name).to_string()).collect();
     require_apt(&names)?;
-    for (_, name, why) in &missing {
-        progress!("needs {name}: {why}");
-    }
+    progress!("installing Debian packages: {}", names.join(" "));
     update_lists()?;
     let words = plan(names)?;
 
@@ -425,16 +423,12 @@ fn removed(simulation: &str) -> Vec<&str> {
     names.filter(|name| !named(name)).collect()
 }
 
-/// Installs the packages. apt's output goes to our stderr.
+/// Installs the packages.
 fn install_now(words: &[String]) -> Result<()> {
     // Packages must not start their daemons on the host. The tests start them on each emulated server.
     let mut command = apt_install(words, &[]);
     command.env("RUNLEVEL", "1").env("SYSTEMD_OFFLINE", "1");
-    let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
-    match status.context("apt-get could not be started")? {
-        status if status.success() => Ok(()),
-        status => bail!("apt-get failed ({status})"),
-    }
+    logged::run("apt", &mut command)
 }
 
 /// Finds installed packages of the families whose version is in no configured archive. Returns each as

@@ -39,6 +39,7 @@ pub mod seeded;
 mod shutdown;
 mod sovereignty;
 mod storage;
+mod summary;
 mod theft;
 mod timeline;
 mod townhall;
@@ -133,24 +134,34 @@ pub fn demo(options: args::Demo) -> Result<()> {
     if options.own_disks && !matches!(options.part, Part::City | Part::Server) {
         bail!("--own-disks is for an empty city: cargo xtask demo city --own-disks --keep");
     }
+    if let Some(duration) = summary::duration(options.part) {
+        progress!("{duration}");
+    }
+
     packages::install(&[Step::Build, Step::Servers])?;
     if options.part == Part::Console {
         // One of its tasks reads the manual.
         crate::web::refresh_manual()?;
     }
     progress!("compiling scpd and scpctl");
-    let mut city = guest::city(&cargo::build_binaries()?, &servers(options.part))?;
+    let binaries = cargo::build_binaries()?;
+
+    progress!("setting up the servers on this machine");
+    let mut city = guest::city(&binaries, &servers(options.part))?;
     if options.own_disks {
         city.add_own_disks()?;
     }
+
     match scenario(options.part) {
-        Play::Tour(play) => with_timeline(city, play, options),
+        Play::Tour(play) => with_timeline(city, play, options)?,
         Play::Separate(play) if options.keep => {
             let played = play(&mut city, options).inspect_err(|_| city.print_logs());
-            keep(city).and(played)
+            keep(city).and(played)?;
         }
-        Play::Separate(play) => city.run(|city| play(city, options)),
+        Play::Separate(play) => city.run(|city| play(city, options))?,
     }
+    eprintln!("\n{}", summary::conclusion(options.part));
+    Ok(())
 }
 
 fn with_timeline(

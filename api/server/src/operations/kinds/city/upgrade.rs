@@ -235,7 +235,12 @@ impl<'a> Server<'a> {
                 Phase::Installing => Err("installing packages".into()),
                 Phase::Starting => Err("checking the new scpd".into()),
                 Phase::RollingBack => Err("putting the previous packages back".into()),
-                _ => Ok(status),
+                Phase::Current
+                | Phase::Prepared
+                | Phase::Installed
+                | Phase::Kept
+                | Phase::RolledBack
+                | Phase::Failed => Ok(status),
             })
         })
         .await

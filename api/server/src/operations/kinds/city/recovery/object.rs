@@ -66,7 +66,12 @@ impl Reader {
         match backup.entry.backup.item.kind {
             SavedKind::Database => data::fill_database(run, &source, key.id, backup.at).await?,
             SavedKind::Vm if !is_saved => return restart_empty(run, key).await,
-            _ => restore_volume(run, &source, key).await?,
+            SavedKind::Vm
+            | SavedKind::Volume
+            | SavedKind::Share
+            | SavedKind::App
+            | SavedKind::Project
+            | SavedKind::City => restore_volume(run, &source, key).await?,
         }
         report::restored(run, subject, backup);
         Ok(())

@@ -200,14 +200,14 @@ impl App {
         let context = store.find(self.global.context.as_deref())?;
         let has_token = of_environment("SCP_TOKEN").is_some();
         match (&self.global.node, context) {
-            (None, Some((name, it))) if has_token && !it.nodes.is_empty() => {
-                self.https(&it.nodes, Some((name, it)), &store).map(Door::Https)
+            (None, Some((name, stored))) if has_token && !stored.nodes.is_empty() => {
+                self.https(&stored.nodes, Some((name, stored)), &store).map(Door::Https)
             }
             (None, _) if has_token => Err(CliError::usage("there is a token in SCP_TOKEN, and no node to send it to")
                 .remedy("name one: SCP_NODE=ADDRESS, and the file of the city's authority: SCP_CA=city.pem")),
             (Some(node), context) => self.https(&[address(node)], context, &store).map(Door::Https),
             (None, Some((_, Context { socket: Some(socket), .. }))) => Ok(Door::Socket(socket.clone())),
-            (None, Some((name, it))) => self.https(&it.nodes, Some((name, it)), &store).map(Door::Https),
+            (None, Some((name, stored))) => self.https(&stored.nodes, Some((name, stored)), &store).map(Door::Https),
             (None, None) if Path::new(SOCKET_PATH).exists() => Ok(Door::Socket(SOCKET_PATH.into())),
             (None, None) => Err(CliError::new(Exit::Usage, "no_context", "scpctl knows no city yet")
                 .because(format!("there is no context in {}", store.path.display()))
@@ -227,7 +227,7 @@ impl App {
 
     fn https(&self, nodes: &[String], context: Option<(&str, &Context)>, store: &Store) -> Result<Client> {
         let given = of_environment("SCP_CA").map(|path| login::authority(Path::new(&path))).transpose()?;
-        let ca = given.as_deref().or_else(|| context.and_then(|(_, it)| it.ca.as_deref())).ok_or_else(|| {
+        let ca = given.as_deref().or_else(|| context.and_then(|(_, stored)| stored.ca.as_deref())).ok_or_else(|| {
             CliError::new(Exit::Usage, "no_authority", "the city's certificate authority is not known here")
                 .because(format!("no context in {} has it, so no node can be trusted", store.path.display()))
                 .remedy("on a server of the city: scpctl context show --ca > city.pem; then here: scpctl login --node ADDRESS --ca city.pem")
@@ -312,7 +312,7 @@ impl App {
     /// Removes the context that `init` or `join` created on this server, which is useless after `leave`.
     pub fn forget_local_context(&self, city: &str) -> Result<()> {
         let mut store = self.store()?;
-        let mine = store.contexts.contexts.get(city).is_some_and(|it| it.socket.is_some());
+        let mine = store.contexts.contexts.get(city).is_some_and(|context| context.socket.is_some());
         if mine { store.remove(city) } else { Ok(()) }
     }
 }

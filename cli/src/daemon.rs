@@ -99,7 +99,8 @@ impl Daemon {
     pub fn is_followed_by(&self, running: &LocalStatus) -> Result<()> {
         let listens = running.api_address.parse::<SocketAddr>().map(|address| address.ip()).ok();
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let listen = (self.listen.map(|it| it.to_string()), listens.map(|it| it.to_string()));
+        let listen =
+            (self.listen.map(|address| address.to_string()), listens.map(|address| address.to_string()));
         let options = [
             ("--listen", listen),
             ("--data-dir", (text(&self.data_dir), running.data_dir.clone())),

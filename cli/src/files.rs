@@ -33,7 +33,7 @@ pub fn reference(path: &Path) -> String {
 
 /// Decodes a path that [`reference`] encoded.
 pub fn path_of(reference: &str) -> PathBuf {
-    OsString::from_vec(reference.chars().map(|it| it as u8).collect()).into()
+    OsString::from_vec(reference.chars().map(|c| c as u8).collect()).into()
 }
 
 pub fn is_stdin(path: &Path) -> bool {
@@ -73,7 +73,7 @@ pub fn certificates(path: &Path, limit: usize) -> Result<String> {
     if !matches!(content.as_slice(), [0x30, 0x82, _, _, 0x30, 0x81 | 0x82, ..]) {
         return decode(path, &content);
     }
-    let lines: Vec<String> = content.chunks(48).map(|it| data_encoding::BASE64.encode(it)).collect();
+    let lines: Vec<String> = content.chunks(48).map(|chunk| data_encoding::BASE64.encode(chunk)).collect();
     Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
 }
 
@@ -110,7 +110,7 @@ pub fn whole(path: &Path) -> Result<(PathBuf, Option<NamedTempFile>)> {
 
 /// Whether a rename to `path` delivers the data. It would replace a device, or the link `/dev/stdout`, instead of writing to it.
 pub fn is_replaceable(path: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let identity = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let is_stream = |fd: u8| identity(Path::new(&format!("/dev/fd/{fd}"))) == identity(path);
     match path.metadata() {
         _ if is_stdin(path) => false,
@@ -120,7 +120,7 @@ pub fn is_replaceable(path: &Path) -> bool {
 }
 
 pub fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Writes a report durably. An earlier file keeps its content if that fails, and its owner and permissions otherwise.

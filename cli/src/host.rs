@@ -47,7 +47,7 @@ impl Host for App {
                 spinner.get_or_insert_with(|| self.spinner("")).set_message(clean(&text))
             }
             Some(text) => self.out.talk(text),
-            None => spinner.take().iter().for_each(|it| it.finish_and_clear()),
+            None => spinner.take().iter().for_each(|spinner| spinner.finish_and_clear()),
         }
     }
 
@@ -69,7 +69,7 @@ impl Host for App {
                 .await
                 .map(|()| Outcome::default());
         }
-        let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
+        let database = job.login().map(|login| login.id.clone()).unwrap_or_default();
         let traffic = if job.has_input() { Traffic::Import } else { Traffic::Any };
         let limit = Limit::Stall(SILENCE_MAX.max(App::wait_limit(self)));
         through_tunnel(&database, traffic, file, self, move |context| run_limited(&job, context, limit)).await
@@ -139,7 +139,7 @@ impl Context for ThisMachine {
     }
 
     fn directory(&self) -> Option<&Path> {
-        Some(&*self.file).filter(|it| it.is_dir())
+        Some(&*self.file).filter(|path| path.is_dir())
     }
 
     /// Opens the output file, which the caller has already created with the right permissions.

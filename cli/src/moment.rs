@@ -25,7 +25,9 @@ pub fn shown(time: Time) -> String {
 
 fn shown_in(time: Time, zone: &TimeZone) -> String {
     let instant = i64::try_from(time.0.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let Some(local) = instant.map(|it| it.to_zoned_datetime(zone.clone())) else { return time.to_string() };
+    let Some(local) = instant.map(|instant| instant.to_zoned_datetime(zone.clone())) else {
+        return time.to_string();
+    };
     let name = zone.iana_name().filter(|_| local.offset() != Offset::UTC).map(|name| format!("{name}; "));
     format!("{} ({}{time})", local.strftime("%F %T %Z"), name.unwrap_or_default())
 }
@@ -90,7 +92,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
     let written = wall_clock.strftime("%F %T");
     let with = |offset: Offset| {
         let at = wall_clock.to_zoned_datetime(TimeZone::fixed(offset));
-        at.map(|it| it.strftime("%FT%T%:z").to_string()).unwrap_or_default()
+        at.map(|time| time.strftime("%FT%T%:z").to_string()).unwrap_or_default()
     };
     match zone.to_ambiguous_timestamp(wall_clock).offset() {
         AmbiguousOffset::Unambiguous { .. } => {

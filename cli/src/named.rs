@@ -66,7 +66,7 @@ fn wrong(text: &str) -> Option<String> {
             };
             // A full stop after an option's value ends the command.
             let has_value = found.get_action().takes_values() && value.is_none() && !ends;
-            if has_value && words.next().is_some_and(|it| it.ends_with('.') && !it.starts_with('.')) {
+            if has_value && words.next().is_some_and(|word| word.ends_with('.') && !word.starts_with('.')) {
                 return None;
             }
         } else if let Some(sub) = command.find_subcommand(core) {
@@ -260,7 +260,7 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
         }
         if path.is_dir() {
             files(&path, found);
-        } else if path.extension().is_some_and(|it| it == "rs" || it == "md") {
+        } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "md") {
             found.push(path);
         }
     }
@@ -278,7 +278,7 @@ fn every_command_that_is_named_anywhere_can_be_typed() {
     for path in paths.iter().filter(|path| !path.ends_with(file!()) && !path.starts_with(&reference)) {
         let text = std::fs::read_to_string(path).expect("a source is text");
         commands += text.matches("scpctl ").count();
-        let wrong = match path.extension().is_some_and(|it| it == "md") {
+        let wrong = match path.extension().is_some_and(|extension| extension == "md") {
             true => wrong_in_markdown(&text),
             false if text.contains("scpctl ") => {
                 wrong_in_rust(&text, is_told(path.strip_prefix(root).unwrap_or(path)))

@@ -55,7 +55,7 @@ fn option(command: &Command, field: &str) -> String {
     let single = word.strip_suffix('s').unwrap_or(&word).to_owned();
     let others = OTHER_NAMES.iter().filter(|(name, _)| *name == word).map(|(_, other)| (*other).to_owned());
     let names: Vec<String> = [word.clone(), single].into_iter().chain(others).collect();
-    let is_positional = |name: &&String| command.get_positionals().any(|it| it.get_id() == name.as_str());
+    let is_positional = |name: &&String| command.get_positionals().any(|arg| arg.get_id() == name.as_str());
     match names.iter().find(|long| is_there(long)) {
         Some(long) => format!("--{long}"),
         None => names.iter().find(is_positional).map_or(field, String::as_str).to_owned(),
@@ -67,12 +67,15 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     let Some(problem) = error.problem.take().filter(|problem| !problem.invalid.is_empty()) else {
         return error;
     };
-    let as_typed =
-        |it: &InvalidField| InvalidField { field: option(command, &it.field), why: why(it), ..it.clone() };
+    let as_typed = |field: &InvalidField| InvalidField {
+        field: option(command, &field.field),
+        why: why(field),
+        ..field.clone()
+    };
     let renamed = Problem::invalid(problem.invalid.iter().map(as_typed).collect());
     // In `why`, the lines about invalid fields come after the optional line with the reason.
     let lines = error.why.iter_mut().skip(problem.reason.iter().count());
-    lines.zip(&renamed.invalid).for_each(|(line, it)| *line = problem::field_line(it));
+    lines.zip(&renamed.invalid).for_each(|(line, invalid)| *line = problem::field_line(invalid));
     // Replace the summary too, unless it says more than the list of fields.
     if error.what == Problem::invalid(problem.invalid).detail {
         error.what = renamed.detail;

@@ -214,7 +214,8 @@ fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
 pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Image> {
     until(app, "the image", &format!("scpctl image show {id}"), async || {
         let image = client.get_image(id, None).await?;
-        let failed = image.replicas.iter().find_map(|it| Some((&it.node.name, it.message.as_ref()?)));
+        let failed =
+            image.replicas.iter().find_map(|replica| Some((&replica.node.name, replica.message.as_ref()?)));
         let failed = failed.map(|(node, message)| format!("; {node}: {message}")).unwrap_or_default();
         let what = format!("on {} of {} nodes{failed}", image.replicas_held, image.replicas_wanted);
         if image.phase == v1::ImagePhase::Ready {
@@ -234,8 +235,10 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
 pub async fn database_restarted(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
     until(app, "the database", &format!("scpctl db show {id}"), async || {
         let spec = client.get_resource::<v1::Database>(id, None).await?.spec;
-        let stopped =
-            spec.members.iter().find(|it| it.up && matches!(it.phase.as_str(), "starting" | "failing"));
+        let stopped = spec
+            .members
+            .iter()
+            .find(|member| member.up && matches!(member.phase.as_str(), "starting" | "failing"));
         let Some(member) = stopped else { return Ok(spec.ready.then_some(()).ok_or("restarting".into())) };
         let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
         Ok(Err(format!("{} is {}{message}", member.node.name, member.phase)))
@@ -249,7 +252,7 @@ pub async fn backup(app: &App, client: &Client, id: &str, last: v1::Time) -> Res
     app.extend_wait(SLOW_WORK_S);
     until(app, "the backup", &format!("scpctl db show {id}"), async || {
         let spec = client.get_resource::<v1::Database>(id, None).await?.spec;
-        let trouble = spec.members.iter().find_map(|it| it.message.clone());
+        let trouble = spec.members.iter().find_map(|member| member.message.clone());
         let new = spec.backup.filter(|backup| backup.full_at > last);
         Ok(new.ok_or_else(|| trouble.unwrap_or_else(|| "in progress".into())))
     })
@@ -265,7 +268,9 @@ pub async fn backups(
     app.extend_wait(SLOW_WORK_S);
     let done = until(app, &asked.name, &format!("scpctl backup show {}", asked.name), async || {
         let schedule = client.get_resource::<v1::BackupSchedule>(&asked.id, None).await?;
-        let is_done = |it: &v1::VolumeBackups| it.retired || it.last.max(it.failed_at) >= asked.spec.asked_at;
+        let is_done = |backups: &v1::VolumeBackups| {
+            backups.retired || backups.last.max(backups.failed_at) >= asked.spec.asked_at
+        };
         Ok(match (&schedule.spec.running_on, schedule.spec.volumes.iter().all(is_done)) {
             (None, true) => Ok(schedule),
             (Some(node), _) => Err(format!("{} makes the backups", node.name)),
@@ -273,7 +278,7 @@ pub async fn backups(
         })
     })
     .await?;
-    let is_missing = |it: &&v1::VolumeBackups| !it.retired && it.last < asked.spec.asked_at;
+    let is_missing = |backups: &&v1::VolumeBackups| !backups.retired && backups.last < asked.spec.asked_at;
     let Some(missing) = done.spec.volumes.iter().find(is_missing) else { return Ok(done) };
     let why = missing.failure.as_deref().unwrap_or_default();
     Err(CliError::failed(format!("the backup of volume {} failed: {why}", missing.volume.name))
@@ -287,9 +292,11 @@ pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Resul
     let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
     until(app, "the migration", &format!("scpctl vm migrate {id} --cancel ends it"), async || {
         let vm = client.get_vm(id, None).await?;
-        let pending =
-            vm.migration.as_ref().filter(|it| it.epoch == epoch && !matches!(it.phase, Done | Failed));
-        let pending = pending.map(|it| crate::commands::vm_migrate::describe(it));
+        let pending = vm
+            .migration
+            .as_ref()
+            .filter(|migration| migration.epoch == epoch && !matches!(migration.phase, Done | Failed));
+        let pending = pending.map(|migration| crate::commands::vm_migrate::describe(migration));
         Ok(pending.map_or(Ok(vm), Err))
     })
     .await

@@ -53,8 +53,8 @@ pub fn of(file: &Metadata) -> Option<String> {
 fn writes(process: &Path, file: &Metadata) -> bool {
     let Ok(open) = fs::read_dir(process.join("fd")) else { return false };
     open.flatten().any(|entry| {
-        let is_same =
-            fs::metadata(entry.path()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()));
+        let is_same = fs::metadata(entry.path())
+            .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == (file.dev(), file.ino()));
         is_same && access_mode(&process.join("fdinfo").join(entry.file_name())) != Some(0)
     })
 }

@@ -164,12 +164,12 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     let mut flags = request.flags.clone().validated()?;
     let start = request.path.clone().unwrap_or_else(|| ".".into());
     start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
-    flags.compose.reset |= request.reset.iter().any(|it| it == "compose");
+    flags.compose.reset |= request.reset.iter().any(|reset| reset == "compose");
     let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
     if start.is_file() && is_yaml(&start.to_string_lossy()) {
         // Start with an empty package. The files that the Compose services mount are read from the folder
         // later, once the mounts are known.
-        flags.compose.file = start.file_name().map(|it| it.to_string_lossy().into_owned());
+        flags.compose.file = start.file_name().map(|name| name.to_string_lossy().into_owned());
         let empty = Package::empty(Workspace::default(), request.bad_links);
         let prepared = configure(request, flags, Some(&start), Some(empty))?;
         let folder = real(&start.with_file_name("."))?;
@@ -178,7 +178,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     // A directory is opened last, since its manifest may point to a small part of it.
     let archive = if start.is_dir() { None } else { Some(request.open(&start)?) };
     let prepared = configure(request, flags, Some(&start), archive)?;
-    let folder = real(&start.join(prepared.package.top_folder())).ok().filter(|it| it.is_dir());
+    let folder = real(&start.join(prepared.package.top_folder())).ok().filter(|path| path.is_dir());
     Ok(Prepared { default_name: default_name(&start), folder, ..prepared })
 }
 
@@ -315,7 +315,8 @@ impl Source {
         start: Option<&Path>,
         archive: Option<&Package>,
     ) -> Result<Option<Self>> {
-        let directory = start.map(|it| if archive.is_some() { it.parent().unwrap_or(it) } else { it });
+        let directory =
+            start.map(|path| if archive.is_some() { path.parent().unwrap_or(path) } else { path });
         let nearby = names.iter().filter_map(|name| Some(directory?.join(name))).find(|path| path.is_file());
         match (named.map(Path::to_owned).or(nearby), archive) {
             (Some(path), _) => {

@@ -14,7 +14,7 @@ use scp_model::{
 /// The zone's name in its usual spelling. Only names of the built-in database are accepted, because every server has those.
 pub fn checked(name: &str) -> Result<String, String> {
     let zone = TimeZoneDatabase::bundled().get(name).ok();
-    zone.and_then(|it| it.iana_name().map(str::to_owned)).ok_or_else(|| {
+    zone.and_then(|zone| zone.iana_name().map(str::to_owned)).ok_or_else(|| {
         format!(
             "{name:?} is not a time zone such as Europe/Lisbon; list them with: timedatectl list-timezones"
         )
@@ -33,7 +33,10 @@ fn offsets(name: &str, now: Timestamp) -> Option<Offsets> {
     let at = |second: i64| jiff::Timestamp::from_second(second).ok();
     // `preceding` excludes a change exactly at its argument, so pass the next second.
     let now_s = i64::try_from(now.0 / 1000).ok()?;
-    let changed_s = zone.preceding(at(now_s + 1)?).next().map_or(0, |it| it.timestamp().as_second().max(0));
+    let changed_s = zone
+        .preceding(at(now_s + 1)?)
+        .next()
+        .map_or(0, |transition| transition.timestamp().as_second().max(0));
     Some(Offsets {
         changed_at: Timestamp(changed_s.unsigned_abs() * 1000),
         before_s: zone.to_offset(at(changed_s - 1)?).seconds(),

@@ -140,9 +140,9 @@ pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time
 /// Returns the city's current CA certificate in PEM, followed by its former CAs. TLS libraries skip the
 /// former CAs, because their PEM label is not `CERTIFICATE`.
 pub fn trusted_text(city: &City) -> String {
-    let former = city.former_authorities.iter().map(|it| {
-        let certificate = it.certificate.replace(" CERTIFICATE-----", " FORMER CA-----");
-        format!("{REPLACED}{}\n{certificate}", Time(it.replaced_at))
+    let former = city.former_authorities.iter().map(|authority| {
+        let certificate = authority.certificate.replace(" CERTIFICATE-----", " FORMER CA-----");
+        format!("{REPLACED}{}\n{certificate}", Time(authority.replaced_at))
     });
     std::iter::once(city.ca_certificate.clone()).chain(former).collect()
 }

@@ -44,7 +44,10 @@ pub async fn statement(
         Some(held) if lacks(cluster, &state, held).await? => Some(shown(held)),
         Some(_) | None => None,
     };
-    let partner = state.resources.get(&ResourceKey { kind: Kind::Treaty, id }).map(|it| it.name.to_string());
+    let partner = state
+        .resources
+        .get(&ResourceKey { kind: Kind::Treaty, id })
+        .map(|resource| resource.name.to_string());
     let said = v1::AuditStatement {
         controller: state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
@@ -75,7 +78,8 @@ pub async fn exchange_audit_hashes(
     }
     let state = read().await?.state;
     let treaty = state.spec_of::<Treaty>(id).ok_or("the treaty is gone")?;
-    let Said::AuditHash(said) = signed::verify(&document, &treaty.authority).map_err(|it| it.to_string())?
+    let Said::AuditHash(said) =
+        signed::verify(&document, &treaty.authority).map_err(|error| error.to_string())?
     else {
         return Err("the answer is another kind of signed text".into());
     };
@@ -85,7 +89,7 @@ pub async fn exchange_audit_hashes(
         (Some(held), _) if said.lacks.is_some() || theirs.index < held.index => {
             Some(AuditConflict::Theirs(held))
         }
-        (_, Some(ours)) if lacks(cluster, &state, ours).await.map_err(|it| it.to_string())? => {
+        (_, Some(ours)) if lacks(cluster, &state, ours).await.map_err(|error| error.to_string())? => {
             Some(AuditConflict::Ours(ours))
         }
         _ => None,

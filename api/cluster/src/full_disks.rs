@@ -18,7 +18,7 @@ pub fn nearly_full(state: &State, live: &BTreeMap<NodeId, LiveNode>) -> Vec<(Nod
     let is_full = |free: Option<u64>, all| free.is_some_and(|free| percent_full(free, all) >= PURGE_PERCENT);
     let mut full = Vec::new();
     for node in state.nodes_up() {
-        let Some(live) = live.get(&node.id).filter(|it| it.heard_ms_ago <= MEASURED_WITHIN_MS) else {
+        let Some(live) = live.get(&node.id).filter(|live| live.heard_ms_ago <= MEASURED_WITHIN_MS) else {
             continue;
         };
         if is_full(live.disk_mib_free, node.profile.capacity.disk_mib) {

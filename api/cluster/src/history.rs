@@ -177,8 +177,8 @@ fn series_of(kind: HistoryKind) -> &'static [Series] {
 
 impl Merge {
     fn of(self, values: impl Iterator<Item = f32>) -> Option<f32> {
-        let (count, sum, max) =
-            values.fold((0.0, 0.0, 0.0), |(count, sum, max), it| (count + 1.0, sum + it, it.max(max)));
+        let (count, sum, max) = values
+            .fold((0.0, 0.0, 0.0), |(count, sum, max), value| (count + 1.0, sum + value, value.max(max)));
         (count > 0.0).then(|| match self {
             Self::Sum => sum,
             Self::Mean => sum / count,
@@ -190,7 +190,8 @@ impl Merge {
 /// Merges the rows of all nodes into series of `steps` time steps.
 pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<HistorySeries> {
     let measures = measures(kind);
-    let column = |name| measures.iter().position(|it| it.name == name).expect("a series names a measure");
+    let column =
+        |name| measures.iter().position(|measure| measure.name == name).expect("a series names a measure");
     let merged = |&(name, unit, measure, divisor): &Series| {
         let (measure, divisor) = (column(measure), divisor.map(column));
         let scale = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };

@@ -75,7 +75,7 @@ impl Fault {
 
     /// Whether a route of `/v1` failed with this code.
     pub(super) fn is(&self, code: Code) -> bool {
-        self.problem.as_ref().is_some_and(|it| it.code == code.text())
+        self.problem.as_ref().is_some_and(|problem| problem.code == code.text())
     }
 
     fn status(&self, service: Service) -> StatusCode {
@@ -149,7 +149,8 @@ fn nova_name(status: u16) -> &'static str {
 impl From<Problem> for Fault {
     fn from(problem: Problem) -> Self {
         let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
-        let fields: Vec<_> = problem.invalid.iter().map(|it| format!("{}: {}", it.field, it.why)).collect();
+        let fields: Vec<_> =
+            problem.invalid.iter().map(|invalid| format!("{}: {}", invalid.field, invalid.why)).collect();
         // Include the problem's remedy only for these statuses. Remedies for other statuses mention headers and routes of `/v1`.
         let remedy = problem.remedy.as_ref().filter(|_| matches!(problem.status, 403 | 409 | 507));
         let message = match (code, remedy) {

@@ -51,7 +51,7 @@ fn plain(text: &str) -> Option<Name> {
 /// Derives a valid name from a text by joining its runs of ASCII letters and digits with hyphens.
 fn nearest(text: &str, bytes_max: usize) -> Option<Name> {
     let words: Vec<_> =
-        text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
+        text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let mut joined = words.join("-");
     joined.truncate(bytes_max);
     Name::new(joined.trim_end_matches('-')).ok()

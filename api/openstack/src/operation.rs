@@ -42,7 +42,7 @@ pub(crate) enum Steps {
 
 /// The objects that earlier attempts have created.
 pub(crate) fn created_before(run: &Run) -> &[Subject] {
-    run.record().map(|it| it.created.as_slice()).unwrap_or_default()
+    run.record().map(|record| record.created.as_slice()).unwrap_or_default()
 }
 
 impl Steps {
@@ -54,7 +54,7 @@ impl Steps {
             Self::Images(copies) | Self::Backup(copies, _) => {
                 copies.last().expect("there is something to copy").image.id.0
             }
-            Self::Clone(plan) => plan.copy.as_ref().map_or(plan.volume.id.0, |it| it.image.id.0),
+            Self::Clone(plan) => plan.copy.as_ref().map_or(plan.volume.id.0, |copy| copy.image.id.0),
         }
     }
 
@@ -74,7 +74,9 @@ impl Steps {
             let ended = timeout(POLL_INTERVAL, &mut performed).await;
             os.catch_up(0).await?;
             let record = os.state.operations.get(OperationId(id));
-            if os.state.name_of(image).is_some() || record.is_some_and(|it| it.created.contains(&image)) {
+            if os.state.name_of(image).is_some()
+                || record.is_some_and(|operation| operation.created.contains(&image))
+            {
                 return Ok(id);
             }
             if let Ok(outcome) = ended {

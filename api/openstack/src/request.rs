@@ -174,13 +174,15 @@ impl Os {
     pub(super) fn resource<T: Of>(&self, noun: &str, id: &str) -> Result<(&Resource, &T)> {
         let found =
             id.parse().ok().and_then(|id| self.state.resources.get(&ResourceKey { kind: T::KIND, id }));
-        let visible = found.filter(|it| !it.is_trashed() && self.sees_project(it.project));
-        visible.and_then(|it| Some((&**it, T::of(&it.spec)?))).ok_or_else(|| Fault::not_found(noun, id))
+        let visible = found.filter(|resource| !resource.is_trashed() && self.sees_project(resource.project));
+        visible
+            .and_then(|resource| Some((&**resource, T::of(&resource.spec)?)))
+            .ok_or_else(|| Fault::not_found(noun, id))
     }
 
     /// All resources of a kind that the caller may see. For an administrator, those are of all projects.
     pub(super) fn resources<T: Of>(&self) -> impl Iterator<Item = (&Resource, &T)> {
-        self.state.each::<T>().filter(|(it, _)| self.sees_project(it.project))
+        self.state.each::<T>().filter(|(resource, _)| self.sees_project(resource.project))
     }
 
     /// The `user_id` of an object. Zeros if its creator is not on record.

@@ -88,7 +88,8 @@ impl Os {
         let call = self.step_with(annotations)?.if_match(tag);
         let response =
             self.persist(|| call.clone().send(&self.v1, method.clone(), &path, body.clone())).await?;
-        let index = response.headers().get(v1::APPLIED_INDEX).and_then(|it| it.to_str().ok()?.parse().ok());
+        let index =
+            response.headers().get(v1::APPLIED_INDEX).and_then(|value| value.to_str().ok()?.parse().ok());
         self.catch_up(index.unwrap_or_default()).await?;
         Ok(response)
     }

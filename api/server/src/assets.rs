@@ -96,8 +96,11 @@ async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
 async fn is_console_host(server: &Server, authority: &str) -> bool {
     let host = authority.split(':').next().unwrap_or_default().to_ascii_lowercase();
     let snapshot = server.shared.cluster.read(Consistency::Stale).await;
-    snapshot.is_ok_and(|it| {
-        it.state.console_certificate().is_some_and(|(_, it)| it.host == host && it.issued.is_some())
+    snapshot.is_ok_and(|snapshot| {
+        snapshot
+            .state
+            .console_certificate()
+            .is_some_and(|(_, certificate)| certificate.host == host && certificate.issued.is_some())
     })
 }
 

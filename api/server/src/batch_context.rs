@@ -62,7 +62,8 @@ async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) 
 }
 
 async fn propose(cluster: &dyn Cluster, group: Vec<Waiting>) {
-    let (proposals, callers): (_, Vec<_>) = group.into_iter().map(|it| (it.proposal, it.answer)).unzip();
+    let (proposals, callers): (_, Vec<_>) =
+        group.into_iter().map(|waiting| (waiting.proposal, waiting.answer)).unzip();
     for (caller, answer) in callers.into_iter().zip(cluster.propose_many(proposals).await) {
         // The caller may have gone away.
         let _ = caller.send(answer);

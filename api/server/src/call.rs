@@ -288,21 +288,22 @@ impl Call {
     /// Makes this request's commands [publish](scp_model::operation::Operation::is_published) its operation,
     /// if it has one. A published operation is not undone if it fails later.
     pub fn publishing(mut self) -> Self {
-        self.fence.iter_mut().for_each(|it| it.publishes = true);
+        self.fence.iter_mut().for_each(|fence| fence.publishes = true);
         self
     }
 
     /// Makes the volume or root disk that this request creates wait until its operation has
     /// [filled](scp_model::fill) it with data.
     pub fn filling(mut self) -> Self {
-        self.fence.iter_mut().for_each(|it| it.fills = true);
+        self.fence.iter_mut().for_each(|fence| fence.fills = true);
         self
     }
 
     /// Whether the request belongs to an operation attempt that has been cancelled or replaced.
     pub fn is_fenced_off(&self) -> bool {
         let running = &self.state.operations.running;
-        self.fence.is_some_and(|it| running.get(&it.operation).is_none_or(|now| now.epoch != it.epoch))
+        self.fence
+            .is_some_and(|fence| running.get(&fence.operation).is_none_or(|now| now.epoch != fence.epoch))
     }
 
     /// Makes this request conditional: it is refused unless the object still has this [entity tag](State::tag).

@@ -136,7 +136,7 @@ async fn note_visitor(server: &Server, from: Option<FromCity>, headers: &HeaderM
     let asker: Asker = serde_json::from_slice(headers.get(ASKER)?.as_bytes()).ok()?;
     let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: from?.0 };
     let state = server.shared.cluster.read(Consistency::Stale).await.ok()?.state;
-    let city = state.resources.get(&key).map_or("a former partner", |it| it.name.as_str());
+    let city = state.resources.get(&key).map_or("a former partner", |resource| resource.name.as_str());
     attempts::note_visitor(format!("{} of {city}", asker.user));
     Some(())
 }

@@ -60,7 +60,7 @@ pub(crate) async fn status(
     let (contacts, servers_there) = futures::join!(cluster.contacts(), servers_there);
     let Audience { projects, names, recency } = audience;
     let is_visible = |project: Option<ProjectId>| {
-        projects.as_ref().is_none_or(|own| project.is_some_and(|it| own.contains(&it)))
+        projects.as_ref().is_none_or(|own| project.is_some_and(|project| own.contains(&project)))
     };
     let mut services = plan::all(state, cluster.now());
     services.retain(|service| is_visible(service.project));

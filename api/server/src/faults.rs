@@ -55,7 +55,8 @@ fn make_whole(value: &mut Value) -> bool {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     match value {
         Value::Number(number) if number.is_f64() => {
-            let whole = number.as_f64().filter(|it| it.fract() == 0.0 && (0.0..EXACT_MAX).contains(it));
+            let whole =
+                number.as_f64().filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
             whole.inspect(|whole| *value = json!(*whole as u64)).is_some()
         }
         Value::Array(items) => items.iter_mut().fold(false, |changed, item| make_whole(item) | changed),

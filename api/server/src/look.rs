@@ -80,7 +80,8 @@ impl Call {
         let (node, country) = (here.profile.name.clone(), here.profile.country);
         let what = format!("the data of {}", self.state.title(subject));
         let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
-        let other = self.state.nodes_up().find(|it| self.state.forbids_transit(subject, it, now).is_none());
+        let other =
+            self.state.nodes_up().find(|node| self.state.forbids_transit(subject, node, now).is_none());
         Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
             Some(other) => {
                 format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)

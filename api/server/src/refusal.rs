@@ -142,9 +142,9 @@ impl Call {
     /// that uses them. In the rejection's text, that resource appears as `KIND NAME`, before any comma.
     pub(crate) fn concealed(&self, rejection: Rejection) -> Rejection {
         let is_hidden = |kind: Kind, name: &str| {
-            let mut named = self.state.resources_of(kind).filter(|it| it.name.as_str() == name);
+            let mut named = self.state.resources_of(kind).filter(|resource| resource.name.as_str() == name);
             !self.allowed(Action::ResourceRead, Scope::City)
-                && !named.any(|it| self.sees(Subject::Resource(it.key())))
+                && !named.any(|resource| self.sees(Subject::Resource(resource.key())))
         };
         match rejection {
             Rejection::InUse { subject, by } if is_shared(subject) => {
@@ -168,7 +168,7 @@ impl Call {
 
     /// Names the VMs that use the image, as far as the caller may see them.
     fn image_in_use(&self, image: ImageId, rejection: Rejection) -> Problem {
-        let users = self.state.compute.vms.values().filter(|vm| vm.spec.images().any(|it| it == image));
+        let users = self.state.compute.vms.values().filter(|vm| vm.spec.images().any(|used| used == image));
         let (seen, hidden): (Vec<_>, Vec<_>) =
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);
@@ -176,8 +176,9 @@ impl Call {
             let mut volumes = self.state.each::<Volume>().filter(|(_, volume)| {
                 volume.image == Some(image) && volume.flattening == scp_model::volume::Flattening::Off
             });
-            let volume =
-                volumes.next().filter(|(it, _)| hidden.is_empty() && self.sees(Subject::Resource(it.key())));
+            let volume = volumes
+                .next()
+                .filter(|(resource, _)| hidden.is_empty() && self.sees(Subject::Resource(resource.key())));
             let Some((Resource { name, .. }, volume)) = volume else { return problem };
             if volume.is_encrypted {
                 return problem.remedy(format!(
@@ -254,9 +255,9 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
     let unmount = |user: &Resource| {
         let template = &App::of(&user.spec)?.template;
         let mounts = template.mounts.iter().filter(|mount| mount.share == key.id);
-        let persistent = template.persistence.iter().filter(|it| it.share == key.id);
+        let persistent = template.persistence.iter().filter(|persistence| persistence.share == key.id);
         let commands: Vec<String> = mounts
-            .map(|it| format!("scpctl app unmount {} {} --wait", user.name, quoted(&it.path)))
+            .map(|mount| format!("scpctl app unmount {} {} --wait", user.name, quoted(&mount.path)))
             .chain(persistent.map(|_| format!("scpctl app mode {} disposable", user.name)))
             .collect();
         problem.detail.ends_with(&format!("by app {}", user.name)).then(|| commands.join("; "))

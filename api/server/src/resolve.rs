@@ -117,7 +117,7 @@ impl Call {
                 // because an administrator can have access without a grant.
                 let only = token.and_then(|token| token.limits.project);
                 let projects: Vec<ProjectId> =
-                    only.map_or_else(|| grants.keys().copied().collect(), |it| vec![it]);
+                    only.map_or_else(|| grants.keys().copied().collect(), |project| vec![project]);
                 projects.into_iter().filter(may).collect()
             }
         }
@@ -138,7 +138,7 @@ impl Call {
             Some((department, name)) => {
                 let department = self.state.find_department(department);
                 department
-                    .and_then(|it| self.state.find_project(it.id, name))
+                    .and_then(|department| self.state.find_project(department.id, name))
                     .into_iter()
                     .filter(visible)
                     .collect()
@@ -187,14 +187,16 @@ impl Call {
     pub fn find<T: Scoped>(&self, see: Action, text: &str, project: Option<&str>) -> Result<&T, Problem> {
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let sees = |project: ProjectId| self.allowed(see, Scope::Project(project));
-        let visible = |it: &T| {
-            !it.is_deleted()
-                && (it.is_public() || sees(it.project()) || it.shared_with().into_iter().any(sees))
-                && within.is_none_or(|project| it.project() == project)
+        let visible = |object: &T| {
+            !object.is_deleted()
+                && (object.is_public()
+                    || sees(object.project())
+                    || object.shared_with().into_iter().any(sees))
+                && within.is_none_or(|project| object.project() == project)
         };
         let by_id = T::Id::from_str(text).ok().and_then(|id| T::get(&self.state, &id));
-        if let Some(it) = by_id.filter(|it| visible(it)) {
-            return Ok(it);
+        if let Some(found) = by_id.filter(|object| visible(object)) {
+            return Ok(found);
         }
         let Ok(name) = Name::new(text) else {
             return Err(Problem::not_found(T::KIND, text));
@@ -204,14 +206,14 @@ impl Call {
             let subject = self.state.derived.names.get(&(T::scope(*project), name.clone()))?;
             T::get(&self.state, &T::id_of(*subject)?)
         });
-        let mut found: Vec<&T> = named.filter(|it| visible(it)).collect();
+        let mut found: Vec<&T> = named.filter(|object| visible(object)).collect();
         if found.is_empty() {
             found = T::public(&self.state, &name);
-            found.retain(|it| visible(it));
+            found.retain(|object| visible(object));
         }
         match found[..] {
             [] => Err(Problem::not_found(T::KIND, text)),
-            [it] => Ok(it),
+            [found] => Ok(found),
             [_, _, ..] => Err(Problem::new(
                 Code::Ambiguous,
                 format!("{} projects have a {} {}", found.len(), T::KIND, shown(text)),

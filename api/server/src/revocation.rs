@@ -113,7 +113,7 @@ impl Permit {
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         used.iter()
             .try_for_each(|(action, scope)| authorize(&identity, *action, *scope))
-            .map_err(|it| forbidden(&it))
+            .map_err(|error| forbidden(&error))
     }
 
     /// Wraps a stream so that it ends with an error when the permission is withdrawn.

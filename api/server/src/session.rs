@@ -88,7 +88,7 @@ pub(crate) fn take_browser_key(request: &mut Request) -> Option<()> {
     let (target, key) = request.uri().path_and_query()?.as_str().rsplit_once("browser_key=")?;
     let (mut uri, key) = (request.uri().clone().into_parts(), HeaderValue::from_str(key).ok()?);
     uri.path_and_query = Some(target.strip_suffix(['?', '&'])?.parse().ok()?);
-    *request.uri_mut() = Uri::from_parts(uri).ok().filter(|it| it.path() == request.uri().path())?;
+    *request.uri_mut() = Uri::from_parts(uri).ok().filter(|uri| uri.path() == request.uri().path())?;
     request.headers_mut().insert(BROWSER_KEY, key);
     Some(())
 }
@@ -110,19 +110,23 @@ pub(crate) fn cookie(headers: &HeaderMap) -> Option<&str> {
 pub(crate) fn named_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let value = pairs.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    let value = pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
     str::from_utf8(value?).ok()
 }
 
 /// The host and port that the client has connected to.
 pub fn authority(parts: &Parts) -> Option<&str> {
-    parts.uri.authority().map(|it| it.as_str()).or_else(|| parts.headers.get(header::HOST)?.to_str().ok())
+    parts
+        .uri
+        .authority()
+        .map(|authority| authority.as_str())
+        .or_else(|| parts.headers.get(header::HOST)?.to_str().ok())
 }
 
 /// Refuses a request that a page of another origin has caused.
 pub(crate) fn check_origin(parts: &Parts) -> Result<(), Problem> {
     let is_own = |origin: &HeaderValue| {
-        let origin = origin.to_str().ok().and_then(|it| it.strip_prefix("https://"));
+        let origin = origin.to_str().ok().and_then(|text| text.strip_prefix("https://"));
         origin.zip(authority(parts)).is_some_and(|(origin, own)| origin.eq_ignore_ascii_case(own))
     };
     // Browsers send no `Origin` with a GET of the same origin, but always with a WebSocket's handshake.

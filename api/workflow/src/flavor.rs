@@ -9,10 +9,11 @@ use crate::{Error, Exit, Host, Result};
 pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -> Result<String> {
     let (client, v1::Resources { vcpus, memory_mib, .. }) = (host.client().await?, &wanted);
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
-    let size = |it: &v1::Flavor| (it.resources.memory_mib, it.resources.vcpus);
-    let fitting = flavors.into_iter().filter(|it| size(it).0 >= *memory_mib && size(it).1 >= *vcpus);
-    let smallest = fitting.min_by_key(|it| (size(it), it.nested_virtualisation));
-    if let Some(exact) = smallest.as_ref().filter(|it| size(it) == (*memory_mib, *vcpus)) {
+    let size = |flavor: &v1::Flavor| (flavor.resources.memory_mib, flavor.resources.vcpus);
+    let fitting =
+        flavors.into_iter().filter(|flavor| size(flavor).0 >= *memory_mib && size(flavor).1 >= *vcpus);
+    let smallest = fitting.min_by_key(|flavor| (size(flavor), flavor.nested_virtualisation));
+    if let Some(exact) = smallest.as_ref().filter(|flavor| size(flavor) == (*memory_mib, *vcpus)) {
         return Ok(exact.id.clone());
     }
     let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), wanted.disk_mib.max(1));

@@ -54,9 +54,11 @@ impl Request {
     pub fn files(&mut self) -> Vec<&mut String> {
         match self {
             Self::NodeRestart(_) => Vec::new(),
-            Self::Push(it) => {
-                it.databases.iter_mut().filter_map(|it| Some(&mut it.dump.as_mut()?.file)).collect()
-            }
+            Self::Push(it) => it
+                .databases
+                .iter_mut()
+                .filter_map(|database| Some(&mut database.dump.as_mut()?.file))
+                .collect(),
             Self::DumpImport(it) => vec![&mut it.dump.file],
             Self::DumpExport(_) | Self::ProjectExport(_) => Vec::new(),
             Self::ProjectImport(it) => it.files.values_mut().collect(),

@@ -26,9 +26,9 @@ fn exit(status: u16) -> Exit {
 pub fn from_problem(problem: Problem) -> Error {
     let exit = if problem.code == Code::Failed.text() { Exit::Failed } else { exit(problem.status) };
     let mut error = Error::new(exit, &problem.code, sentence(&problem));
-    error.why.extend(problem.reason.iter().flat_map(|it| it.lines()).map(String::from));
+    error.why.extend(problem.reason.iter().flat_map(|reason| reason.lines()).map(String::from));
     error.why.extend(problem.invalid.iter().map(field_line));
-    let of_field = || problem.invalid.iter().find_map(|it| it.remedy.clone());
+    let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.clone());
     let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.clone());
     error.remedy = remedy.or_else(of_field).or_else(|| default_remedy(problem.status));
     error.request = Some(problem.request_id.as_str()).filter(|id| !id.is_empty()).map(Into::into);
@@ -143,7 +143,9 @@ impl From<ovf::Error> for Error {
 /// same texts and exit code.
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        if let Some(original) = error.problem.clone().filter(|it| from_problem(Problem::clone(it)) == error) {
+        if let Some(original) =
+            error.problem.clone().filter(|problem| from_problem(Problem::clone(problem)) == error)
+        {
             return *original;
         }
         let similar = match error.exit {
@@ -156,7 +158,7 @@ impl From<Error> for Problem {
             Exit::Timeout => Code::Timeout,
         };
         let code = if error.exit == Exit::Failed { similar.text().into() } else { error.code.into() };
-        let reason = Some(error.why.join("\n")).filter(|it| !it.is_empty());
+        let reason = Some(error.why.join("\n")).filter(|why| !why.is_empty());
         Self { code, reason, remedy: error.remedy, ..Self::new(similar, error.what) }
     }
 }

@@ -115,22 +115,22 @@ impl AppPush {
 }
 
 impl From<WantedDatabase> for PushDatabase {
-    fn from(it: WantedDatabase) -> Self {
+    fn from(database: WantedDatabase) -> Self {
         Self {
-            engine: it.engine.map(|engine| engine.word().into()),
-            name: it.name,
-            schema: it.schema,
-            user: it.user,
-            any_login: it.any_login,
-            until_logins_found: it.until_logins_found,
-            logins: it.logins,
-            scheme: it.scheme,
-            memory_mib: it.memory_mib,
-            storage_mib: it.storage_mib,
-            version: it.version,
-            locale: it.locale,
-            extension: it.extension,
-            settings: it.settings.into_iter().collect(),
+            engine: database.engine.map(|engine| engine.word().into()),
+            name: database.name,
+            schema: database.schema,
+            user: database.user,
+            any_login: database.any_login,
+            until_logins_found: database.until_logins_found,
+            logins: database.logins,
+            scheme: database.scheme,
+            memory_mib: database.memory_mib,
+            storage_mib: database.storage_mib,
+            version: database.version,
+            locale: database.locale,
+            extension: database.extension,
+            settings: database.settings.into_iter().collect(),
             stated_users: BTreeSet::new(),
             dump: None,
         }
@@ -165,7 +165,7 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
         found(host.client().await?.get_resource::<v1::App>(&push.name, push.project.as_deref()).await)?;
     let (app, release) = match existing {
         Some(app) if host.was_published() => {
-            let newest = app.spec.releases.iter().map(|it| it.number).max();
+            let newest = app.spec.releases.iter().map(|release| release.number).max();
             (app, newest)
         }
         None if host.was_published() => {
@@ -244,7 +244,7 @@ async fn submit(
 /// reported later, when the release is created.
 pub async fn check_routes(owner: &Owner<'_>, routes: &[String], host: &dyn Host) -> Result<()> {
     for route in routes {
-        let name = route.parse::<Route>().ok().map(|it| it.host);
+        let name = route.parse::<Route>().ok().map(|route| route.host);
         let query = v1::CapacityQuery { project: owner.project.clone(), host: name, ..Default::default() };
         let client = host.client().await?;
         if let Err(error) = client.check_app_capacity(&query).await.map_err(Error::from)
@@ -389,12 +389,14 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
     let existing = found(existing)?;
     // All major versions have two digits, so string comparison is correct.
-    let versions = existing.as_ref().and_then(|it| it.spec.version.as_ref()).zip(wanted.version.as_ref());
+    let versions =
+        existing.as_ref().and_then(|existing| existing.spec.version.as_ref()).zip(wanted.version.as_ref());
     if let Some((present, needed)) = versions.filter(|it| it.0 < it.1) {
         host.say(format!("warning: the database {name} has version {present}, and the application expects a later one: scpctl db upgrade {name} --to {needed}"));
     }
-    let order = owner.database_order(wanted, existing.as_ref().map(|it| &it.spec));
-    let order = order.map_err(|it| Error::new(Exit::Refused, "name_taken", it.what).remedy(it.remedy))?;
+    let order = owner.database_order(wanted, existing.as_ref().map(|existing| &existing.spec));
+    let order =
+        order.map_err(|error| Error::new(Exit::Refused, "name_taken", error.what).remedy(error.remedy))?;
     let Some(order) = order else { return Ok(()) };
     let made = client.create_resource::<Database>(&order).await?;
     claims::mark_unfinished::<Database>(&made.id, owner.name, host).await?;
@@ -441,7 +443,7 @@ pub async fn create_shares(
     let mut created = Vec::new();
     for name in &names {
         let existing = found(client.get_resource::<Volume>(name, project).await)?;
-        match owner.share_step(name, existing.as_ref().map(|it| &it.spec), size_mib) {
+        match owner.share_step(name, existing.as_ref().map(|existing| &existing.spec), size_mib) {
             ShareStep::Create(order) => {
                 let query = v1::CapacityQuery { project: owner.project.clone(), ..Default::default() };
                 let private = *name == owner.share && client.check_app_capacity(&query).await?.private_shares;
@@ -462,7 +464,7 @@ async fn warn_if_unplaceable<T: ResourceKind>(id: &str, host: &dyn Host) -> Resu
         && !it.nodes.iter().any(|verdict| verdict.feasible)
     {
         let causes =
-            it.nodes.iter().filter_map(|it| Some(format!("  {} {}", it.node.name, it.why.as_ref()?)));
+            it.nodes.iter().filter_map(|node| Some(format!("  {} {}", node.node.name, node.why.as_ref()?)));
         [it.summary].into_iter().chain(causes).chain(it.remedy).for_each(|line| host.say(line));
     }
     Ok(())
@@ -478,11 +480,15 @@ pub async fn provide_certificate(
 ) -> Result<Option<Resource<Certificate>>> {
     let client = host.client().await?;
     if files.is_none() {
-        let query = v1::ListQuery { project: project.map(|it| it.id.clone()), ..v1::ListQuery::default() };
+        let query =
+            v1::ListQuery { project: project.map(|project| project.id.clone()), ..v1::ListQuery::default() };
         let all: Vec<Resource<Certificate>> = collect(query, |query| client.list_resources(query)).await?;
-        let existing = all.into_iter().find(|it| it.spec.host == name);
-        match CertificateSource::of(name, existing.as_ref().map(|it| &it.spec), &client.app_settings().await?)
-        {
+        let existing = all.into_iter().find(|certificate| certificate.spec.host == name);
+        match CertificateSource::of(
+            name,
+            existing.as_ref().map(|existing| &existing.spec),
+            &client.app_settings().await?,
+        ) {
             CertificateSource::Existing => return Ok(existing),
             CertificateSource::Wildcard => return Ok(None),
             CertificateSource::CityAuthority => {
@@ -494,10 +500,14 @@ pub async fn provide_certificate(
             CertificateSource::Acme => {}
         }
     }
-    let order =
-        CertificateCreate { id: None, name: name.into(), project: project.map(|it| it.id.clone()), files };
+    let order = CertificateCreate {
+        id: None,
+        name: name.into(),
+        project: project.map(|project| project.id.clone()),
+        files,
+    };
     let set = client.create_resource::<Certificate>(&order).await?;
-    for warning in set.spec.issued.iter().flat_map(|it| &it.warnings) {
+    for warning in set.spec.issued.iter().flat_map(|issued| &issued.warnings) {
         host.say(format!("warning: {warning}"));
     }
     if set.spec.acme {

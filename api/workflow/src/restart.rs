@@ -91,7 +91,9 @@ pub fn ordered_note(name: &str) -> String {
 
 /// Checks that the server may restart, and saves its state as a checkpoint.
 pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<Before> {
-    if let Some(saved) = host.checkpoint("before").and_then(|it| serde_json::from_str::<Before>(&it).ok()) {
+    if let Some(saved) =
+        host.checkpoint("before").and_then(|checkpoint| serde_json::from_str::<Before>(&checkpoint).ok())
+    {
         return Ok(saved);
     }
     let has_others = has_others(&may_restart(client, server).await?, &server.id);
@@ -156,12 +158,12 @@ async fn replicated(client: &Client) -> std::result::Result<Replicated, ClientEr
 /// The volumes and databases whose replica on a node is not in sync, by id.
 async fn stale_on(client: &Client, node: &str) -> std::result::Result<Vec<String>, ClientError> {
     let (volumes, databases) = replicated(client).await?;
-    let volumes = volumes
-        .into_iter()
-        .filter(|it| it.spec.replicas.iter().any(|replica| replica.node.id == node && !replica.in_sync));
-    let databases = databases.into_iter().filter(|it| {
-        let is_primary = it.spec.primary.as_ref().is_some_and(|primary| primary.id == node);
-        !is_primary && it.spec.members.iter().any(|member| member.node.id == node && !member.confirmed)
+    let volumes = volumes.into_iter().filter(|volume| {
+        volume.spec.replicas.iter().any(|replica| replica.node.id == node && !replica.in_sync)
+    });
+    let databases = databases.into_iter().filter(|database| {
+        let is_primary = database.spec.primary.as_ref().is_some_and(|primary| primary.id == node);
+        !is_primary && database.spec.members.iter().any(|member| member.node.id == node && !member.confirmed)
     });
     Ok(volumes.map(|it| it.id).chain(databases.map(|it| it.id)).collect())
 }
@@ -171,7 +173,9 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
     let name = &server.name;
     let refused = || Error::new(Exit::Refused, "not_restarted", format!("{name} is not restarted"));
     let starts_guests = format!("libvirt_starts_guests:{name}");
-    if let Some(warning) = client.status().await?.warnings.into_iter().find(|it| it.id == starts_guests) {
+    if let Some(warning) =
+        client.status().await?.warnings.into_iter().find(|warning| warning.id == starts_guests)
+    {
         return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
     }
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
@@ -189,5 +193,5 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
 
 /// Whether another node takes workloads.
 pub fn has_others(nodes: &[v1::Node], id: &str) -> bool {
-    nodes.iter().any(|it| it.id != id && it.phase == NodePhase::Up)
+    nodes.iter().any(|node| node.id != id && node.phase == NodePhase::Up)
 }

@@ -15,7 +15,7 @@ pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
         let spec = client.get_resource::<Database>(id, None).await?.spec;
         let obstacles = obstacles(&spec);
         Ok(match (spec.upgrade, spec.awaited_runtime) {
-            (Some(it), _) if ["done", "failed"].contains(&it.phase.as_str()) => Ok(it),
+            (Some(upgrade), _) if ["done", "failed"].contains(&upgrade.phase.as_str()) => Ok(upgrade),
             (_, Some(runtime)) => {
                 Err(format!("building {runtime} from Debian's packages; the database serves"))
             }
@@ -34,26 +34,27 @@ pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
 }
 
 /// Human-readable description of an upgrade's progress.
-pub fn describe(it: &DatabaseUpgrade) -> String {
-    let doing = match it.phase.as_str() {
+pub fn describe(upgrade: &DatabaseUpgrade) -> String {
+    let doing = match upgrade.phase.as_str() {
         "rehearsing" => "rehearsing on a test restore; the database serves",
         "ready" => "waiting until all members run; the database serves",
         "converting" => "converting the primary; clients wait",
         "resyncing" => "copying the replicas, and making a full backup",
         phase => phase,
     };
-    let message = it.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    format!("from {} to {}: {doing}{message}", it.from, it.to)
+    let message = upgrade.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("from {} to {}: {doing}{message}", upgrade.from, upgrade.to)
 }
 
 /// Describes why the members are not running, as a suffix for a progress line.
 fn obstacles(database: &Database) -> String {
-    let failing = database.members.iter().filter(|it| it.phase == "failing" || !it.up).map(|it| {
-        format!(
-            "on {}, {}",
-            it.node.name,
-            it.message.as_deref().filter(|_| it.up).unwrap_or("the server is down")
-        )
-    });
+    let failing =
+        database.members.iter().filter(|member| member.phase == "failing" || !member.up).map(|member| {
+            format!(
+                "on {}, {}",
+                member.node.name,
+                member.message.as_deref().filter(|_| member.up).unwrap_or("the server is down")
+            )
+        });
     failing.chain(database.obstacle.clone()).flat_map(|why| ["; ".into(), why]).collect()
 }

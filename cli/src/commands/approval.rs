@@ -127,7 +127,7 @@ fn show_rule(rule: &v1::TwoPersonRule) -> String {
         (Some(project), true) => format!("on, for the project {}", project.name),
         (None, true) => "on, for the whole city".to_owned(),
     };
-    let approvers: Vec<&str> = rule.approvers.iter().map(|it| it.name.as_str()).collect();
+    let approvers: Vec<&str> = rule.approvers.iter().map(|approver| approver.name.as_str()).collect();
     fields([("two-person rule", setting), ("approvers", approvers.join(", "))])
 }
 
@@ -141,32 +141,34 @@ fn status(approval: &v1::Approval) -> String {
     }
 }
 
-fn show(it: &v1::Approval) -> String {
+fn show(approval: &v1::Approval) -> String {
     let all = [
-        ("number", it.number.to_string()),
-        ("status", status(it)),
-        ("requester", it.requester.clone()),
-        ("what", it.what.clone()),
-        ("project", it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default()),
-        ("reason", it.reason.clone()),
-        ("agreed", it.agreed.join(", ")),
-        ("expires", it.expires_at.to_string()),
+        ("number", approval.number.to_string()),
+        ("status", status(approval)),
+        ("requester", approval.requester.clone()),
+        ("what", approval.what.clone()),
+        ("project", approval.project.as_ref().map(|project| project.name.clone()).unwrap_or_default()),
+        ("reason", approval.reason.clone()),
+        ("agreed", approval.agreed.join(", ")),
+        ("expires", approval.expires_at.to_string()),
     ];
     fields(all.into_iter().filter(|(_, value)| !value.is_empty()))
 }
 
 fn rows(all: &[v1::Approval]) -> String {
-    let row = |it: &v1::Approval| {
-        let project = it.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone());
-        let (requester, what, reason) = (it.requester.clone(), it.what.clone(), it.reason.clone());
+    let row = |approval: &v1::Approval| {
+        let project =
+            approval.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone());
+        let (requester, what, reason) =
+            (approval.requester.clone(), approval.what.clone(), approval.reason.clone());
         [
-            it.number.to_string(),
-            status(it),
+            approval.number.to_string(),
+            status(approval),
             project,
             requester,
             what,
-            it.agreed.join(","),
-            it.expires_at.to_string(),
+            approval.agreed.join(","),
+            approval.expires_at.to_string(),
             reason,
         ]
     };

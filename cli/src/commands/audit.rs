@@ -159,23 +159,29 @@ fn describe(app: &App, found: &v1::AuditList) {
         app.out
             .talk(clean(&format!("It is not complete: {node} lacks entries or cannot read them.{missing}")));
     }
-    export.countersignatures.iter().for_each(|it| app.out.talk(countersigned(it)));
+    export
+        .countersignatures
+        .iter()
+        .for_each(|countersignature| app.out.talk(countersigned(countersignature)));
 }
 
-fn countersigned(it: &v1::AuditCountersignature) -> String {
-    clean(&match (&it.conflict, &it.ours) {
+fn countersigned(countersignature: &v1::AuditCountersignature) -> String {
+    clean(&match (&countersignature.conflict, &countersignature.ours) {
         (Some(conflict), _) => format!("Conflict: {conflict}."),
         (None, Some(ours)) => {
-            format!("{} countersigned entry {} on {}: {}", it.city, ours.entry, it.signed_at, ours.hash)
+            format!(
+                "{} countersigned entry {} on {}: {}",
+                countersignature.city, ours.entry, countersignature.signed_at, ours.hash
+            )
         }
-        (None, None) => format!("{} has not countersigned yet.", it.city),
+        (None, None) => format!("{} has not countersigned yet.", countersignature.city),
     })
 }
 
 /// Prints a statement that a city has signed for a partner.
 pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
-    let of = |city: &v1::Reference, it: &v1::AuditHash| {
-        format!("entry {} of {}: {}", it.entry, city.name, it.hash)
+    let of = |city: &v1::Reference, hash: &v1::AuditHash| {
+        format!("entry {} of {}: {}", hash.entry, city.name, hash.hash)
     };
     app.out.data(said, |said| {
         let countersigns = said.countersigns.as_ref().map(|it| ("countersigns", of(&said.partner, it)));
@@ -218,15 +224,18 @@ async fn newest(app: &App, mut query: v1::AuditQuery, count: u64) -> Result<v1::
 fn rows(entries: &[v1::AuditEntry]) -> String {
     table(
         ["ENTRY", "TIME", "WHO", "FROM", "WHAT", "PROJECT", "RESULT"],
-        entries.iter().map(|it| {
+        entries.iter().map(|entry| {
             [
-                it.index.to_string(),
-                it.time.to_string(),
-                it.api_token.as_ref().map_or_else(|| it.who.clone(), |token| format!("{} ({token})", it.who)),
-                it.address.clone().unwrap_or_default(),
-                it.what.clone(),
-                it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
-                match (it.outcome, &it.refused) {
+                entry.index.to_string(),
+                entry.time.to_string(),
+                entry
+                    .api_token
+                    .as_ref()
+                    .map_or_else(|| entry.who.clone(), |token| format!("{} ({token})", entry.who)),
+                entry.address.clone().unwrap_or_default(),
+                entry.what.clone(),
+                entry.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
+                match (entry.outcome, &entry.refused) {
                     (Some(AuditOutcome::Failed), Some(why)) => format!("failed: {why}"),
                     (_, Some(why)) => format!("refused: {why}"),
                     (Some(AuditOutcome::Allowed), None) => "allowed".into(),
@@ -242,15 +251,21 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let checks = client.check_audit(&query).await?;
     app.out.data(&checks, |checks| checked(&checks.items))?;
-    for it in &checks.items {
-        let node = &it.node.name;
-        it.missing.iter().for_each(|gap| app.out.talk(format!("{node} never had {gap}; other nodes may.")));
-        if let Some(why) = &it.trouble {
+    for check in &checks.items {
+        let node = &check.node.name;
+        check
+            .missing
+            .iter()
+            .for_each(|gap| app.out.talk(format!("{node} never had {gap}; other nodes may.")));
+        if let Some(why) = &check.trouble {
             app.out.talk(format!("{node} keeps no entries at the moment: {why}"));
         }
     }
-    checks.countersignatures.iter().for_each(|it| app.out.talk(countersigned(it)));
-    if let Some(bad) = checks.items.iter().find(|it| !it.is_unchanged) {
+    checks
+        .countersignatures
+        .iter()
+        .for_each(|countersignature| app.out.talk(countersigned(countersignature)));
+    if let Some(bad) = checks.items.iter().find(|check| !check.is_unchanged) {
         return Err(fault(bad));
     }
     if !checks.lost.is_empty() {
@@ -258,7 +273,7 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
             .because("they were removed from every server, or every server's disk was full")
             .remedy("export what is left: scpctl audit export audit.txt --nodes"));
     }
-    match checks.countersignatures.iter().find_map(|it| it.conflict.clone()) {
+    match checks.countersignatures.iter().find_map(|countersignature| countersignature.conflict.clone()) {
         None => Ok(()),
         Some(conflict) => Err(CliError::failed(conflict)
             .because("it was rewritten, or its city was set back to an earlier copy of its disks")
@@ -269,19 +284,19 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
 fn checked(checks: &[v1::AuditCheck]) -> String {
     table(
         ["NODE", "ENTRIES", "FROM", "TO", "RESULT", "OLDEST ENTRY"],
-        checks.iter().map(|it| {
-            let result = match it.changed.len() {
-                0 if it.is_unchanged => "unchanged".into(),
+        checks.iter().map(|check| {
+            let result = match check.changed.len() {
+                0 if check.is_unchanged => "unchanged".into(),
                 0 => "not verified".into(),
                 places => format!("changed in {}", count(places, "place")),
             };
             [
-                it.node.name.clone(),
-                it.entries.to_string(),
-                it.from.to_string(),
-                it.to.to_string(),
+                check.node.name.clone(),
+                check.entries.to_string(),
+                check.from.to_string(),
+                check.to.to_string(),
                 result,
-                it.oldest_at.map(|at| at.to_string()).unwrap_or_default(),
+                check.oldest_at.map(|at| at.to_string()).unwrap_or_default(),
             ]
         }),
     )

@@ -92,7 +92,7 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
     loop {
         let now = client.get_vm(vm, project.as_deref()).await.map_err(CliError::from);
         match &now {
-            Ok(it) if it.phase == v1::VmPhase::Running => {
+            Ok(current) if current.phase == v1::VmPhase::Running => {
                 match client.console(vm, project.as_deref()).await.map_err(CliError::from) {
                     Ok(console) => {
                         app.out.talk(format!("\nVM {vm} runs again."));
@@ -103,13 +103,13 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
                     Err(_) => {}
                 }
             }
-            Ok(it) if it.phase == v1::VmPhase::Stopped => {
+            Ok(current) if current.phase == v1::VmPhase::Stopped => {
                 app.out.talk(format!("\nVM {vm} is stopped. Start it: scpctl vm start {vm}"));
                 return Ok(None);
             }
-            Ok(it) if said != Some(it.phase) => {
-                app.out.talk(format!("\nVM {vm} is {}. Ctrl-C stops waiting.", phase(it.phase)));
-                said = Some(it.phase);
+            Ok(current) if said != Some(current.phase) => {
+                app.out.talk(format!("\nVM {vm} is {}. Ctrl-C stops waiting.", phase(current.phase)));
+                said = Some(current.phase);
             }
             Ok(_) => {}
             Err(error) if error.exit == Exit::Unavailable => app.out.detail(&error.what),

@@ -101,7 +101,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 fn list(app: &App, store: &Store) -> Result<()> {
-    let views: Vec<_> = store.contexts.contexts.iter().map(|(name, it)| view(store, name, it)).collect();
+    let views: Vec<_> =
+        store.contexts.contexts.iter().map(|(name, stored)| view(store, name, stored)).collect();
     if views.is_empty() {
         app.out.talk("No contexts yet: scpctl login --node ADDRESS --ca FILE, or scpctl init on a server.");
     }

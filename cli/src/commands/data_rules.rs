@@ -75,18 +75,18 @@ pub async fn classify(app: &App, args: &Classify) -> Result<()> {
     Ok(())
 }
 
-fn told(app: &App, it: &v1::ProjectData) -> Result<()> {
-    app.out.data(it, show)?;
-    if it.next.is_some() {
+fn told(app: &App, data: &v1::ProjectData) -> Result<()> {
+    app.out.data(data, show)?;
+    if data.next.is_some() {
         app.out.talk(
             "The next rules come into force when all data is where they allow it. New data obeys them now.",
         );
     }
-    it.misplaced.iter().for_each(|what| app.out.talk(format!("To be moved: {what}")));
+    data.misplaced.iter().for_each(|what| app.out.talk(format!("To be moved: {what}")));
     Ok(())
 }
 
-fn show(it: &v1::ProjectData) -> String {
+fn show(data: &v1::ProjectData) -> String {
     let clauses = |rules: &v1::DataRules| {
         let clauses = rules.policy.iter().enumerate();
         let clauses = clauses.map(|(at, clause)| format!("{}. {} ({})", at + 1, clause.text, clause.rule));
@@ -94,11 +94,11 @@ fn show(it: &v1::ProjectData) -> String {
         if clauses.is_empty() { "data may be everywhere".into() } else { clauses.join("\n") }
     };
     let mut rows = vec![
-        ("project", it.project.name.clone()),
-        ("classes of data", it.rules.classes.join(", ")),
-        ("policy", clauses(&it.rules)),
+        ("project", data.project.name.clone()),
+        ("classes of data", data.rules.classes.join(", ")),
+        ("policy", clauses(&data.rules)),
     ];
-    if let Some(next) = &it.next {
+    if let Some(next) = &data.next {
         rows.push(("next classes", next.classes.join(", ")));
         rows.push(("next policy", clauses(next)));
     }
@@ -122,14 +122,14 @@ pub async fn law(app: &App, args: &Law) -> Result<()> {
         client.set_legal_basis(country, &v1::LegalBasisSet { basis }).await?;
     }
     let mut all = client.list_legal_bases().await?.items;
-    all.retain(|it| args.country.as_ref().is_none_or(|country| *country == it.country));
+    all.retain(|basis| args.country.as_ref().is_none_or(|country| *country == basis.country));
     app.out.data(&all, |all| {
         table(
             ["COUNTRY", "LAW", "SET BY HAND", "NODES"],
-            all.iter().map(|it| {
-                let nodes = it.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
-                let is_set = if it.is_set { "yes" } else { "no" };
-                [it.country.clone(), it.basis.clone(), is_set.into(), nodes.join(", ")]
+            all.iter().map(|basis| {
+                let nodes = basis.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
+                let is_set = if basis.is_set { "yes" } else { "no" };
+                [basis.country.clone(), basis.basis.clone(), is_set.into(), nodes.join(", ")]
             }),
         )
     })

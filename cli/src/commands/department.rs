@@ -48,13 +48,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 .all(
                     label.of(v1::ListQuery::default()),
                     |query| client.list_departments(query),
-                    |it| &it.name,
+                    |department| &department.name,
                 )
                 .await?;
             app.out.data(&departments, |departments| {
                 table(
                     ["NAME", "CREATED", "ID"],
-                    departments.iter().map(|it| [it.name.clone(), it.created_at.to_string(), it.id.clone()]),
+                    departments.iter().map(|department| {
+                        [department.name.clone(), department.created_at.to_string(), department.id.clone()]
+                    }),
                 )
             })
         }
@@ -72,7 +74,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-fn show(it: &v1::Department) -> String {
-    let about = [("name", it.name.clone()), ("id", it.id.clone()), ("created", it.created_at.to_string())];
-    fields(about.into_iter().chain(label::row(&it.labels)))
+fn show(department: &v1::Department) -> String {
+    let about = [
+        ("name", department.name.clone()),
+        ("id", department.id.clone()),
+        ("created", department.created_at.to_string()),
+    ];
+    fields(about.into_iter().chain(label::row(&department.labels)))
 }

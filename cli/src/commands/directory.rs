@@ -111,30 +111,32 @@ fn group_role(text: &str) -> std::result::Result<v1::GroupRole, String> {
     Ok(v1::GroupRole { group: group.to_owned(), project, role: role.to_lowercase() })
 }
 
-fn request(it: &Settings, app: &App) -> Result<v1::DirectorySettings> {
-    let needs_secret =
-        !it.url.is_empty() || it.ca.is_some() || it.account.is_some() || it.password_file.is_some();
+fn request(settings: &Settings, app: &App) -> Result<v1::DirectorySettings> {
+    let needs_secret = !settings.url.is_empty()
+        || settings.ca.is_some()
+        || settings.account.is_some()
+        || settings.password_file.is_some();
     let secret = || {
         terminal::password(
             "Service account's password, or client secret",
-            it.password_file.as_deref(),
+            settings.password_file.as_deref(),
             app.out,
         )
     };
     Ok(v1::DirectorySettings {
-        urls: it.url.clone(),
-        ca: it.ca.as_deref().map(|path| files::certificates(path, CA_FILE_BYTES_MAX)).transpose()?,
-        account: it.account.clone(),
+        urls: settings.url.clone(),
+        ca: settings.ca.as_deref().map(|path| files::certificates(path, CA_FILE_BYTES_MAX)).transpose()?,
+        account: settings.account.clone(),
         secret: needs_secret.then(secret).transpose()?,
-        base: it.base.clone(),
-        group_base: it.group_base.clone(),
-        user_filter: it.user_filter.clone(),
-        groups_claim: it.groups_claim.clone(),
-        console_url: it.console_url.clone(),
-        has_second_factor: it.has_second_factor,
-        map: it.map.clone(),
-        unmap: it.unmap.clone(),
-        skip_test: it.skip_test,
+        base: settings.base.clone(),
+        group_base: settings.group_base.clone(),
+        user_filter: settings.user_filter.clone(),
+        groups_claim: settings.groups_claim.clone(),
+        console_url: settings.console_url.clone(),
+        has_second_factor: settings.has_second_factor,
+        map: settings.map.clone(),
+        unmap: settings.unmap.clone(),
+        skip_test: settings.skip_test,
     })
 }
 
@@ -151,7 +153,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::List => app.out.data(&client.login_directories().await?.items, |all| {
             table(
                 ["NAME", "URLS", "USERS"],
-                all.iter().map(|it| [it.name.clone(), it.urls.join(" "), it.users.to_string()]),
+                all.iter().map(|directory| {
+                    [directory.name.clone(), directory.urls.join(" "), directory.users.to_string()]
+                }),
             )
         }),
         Command::Test { name, user } => {
@@ -173,21 +177,21 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-fn show(it: &v1::LoginDirectory) -> String {
-    let roles = it.roles.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+fn show(directory: &v1::LoginDirectory) -> String {
+    let roles = directory.roles.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     let rows = [
-        ("name", it.name.clone()),
-        ("urls", it.urls.join("\n")),
-        ("ca", if it.ca.is_empty() { "the system's" } else { "its own" }.into()),
-        ("account", it.account.clone()),
-        ("base", it.base.clone()),
-        ("group base", it.group_base.clone()),
-        ("user filter", it.user_filter.clone()),
-        ("groups claim", it.groups_claim.clone()),
-        ("redirect uri", it.redirect_uri.clone().unwrap_or_default()),
-        ("second factor", if it.has_second_factor { "at the provider" } else { "" }.into()),
+        ("name", directory.name.clone()),
+        ("urls", directory.urls.join("\n")),
+        ("ca", if directory.ca.is_empty() { "the system's" } else { "its own" }.into()),
+        ("account", directory.account.clone()),
+        ("base", directory.base.clone()),
+        ("group base", directory.group_base.clone()),
+        ("user filter", directory.user_filter.clone()),
+        ("groups claim", directory.groups_claim.clone()),
+        ("redirect uri", directory.redirect_uri.clone().unwrap_or_default()),
+        ("second factor", if directory.has_second_factor { "at the provider" } else { "" }.into()),
         ("roles", if roles.is_empty() { "none; give some with --map".into() } else { roles }),
-        ("users", it.users.to_string()),
+        ("users", directory.users.to_string()),
     ];
     fields(rows.into_iter().filter(|(_, value)| !value.is_empty()))
 }

@@ -177,14 +177,14 @@ async fn report_old_keys(app: &App) -> Result<()> {
     let client = app.client().await?;
     let can_rotate = client.status().await?.level >= scp_model::Level::FOURTH.0;
     let steps = if can_rotate { client.exposure().await?.steps } else { Vec::new() };
-    if !steps.iter().any(|it| it.code == "old_key_secrets") {
+    if !steps.iter().any(|step| step.code == "old_key_secrets") {
         app.out.talk(OLD_CODE_STILL_OPENS);
         return Ok(());
     }
     app.out.talk(
         "New objects and secrets get new keys. With an earlier copy of the state, the old code still opens:",
     );
-    for step in steps.iter().filter(|it| it.code.starts_with("old_key_")) {
+    for step in steps.iter().filter(|step| step.code.starts_with("old_key_")) {
         app.out.talk(format!("- {}\n  {}", step.what, step.remedy));
     }
     for target in client.list_backup_targets().await?.items {
@@ -264,9 +264,9 @@ fn counts(counts: v1::EncryptionCounts, command: &str) -> String {
     format!("{encrypted} encrypted, {converting} in progress, {unencrypted} not encrypted{remedy}")
 }
 
-fn show(it: &v1::Encryption) -> String {
-    let Some(key) = &it.recovery_key else {
-        return match it.pending_recovery_key {
+fn show(encryption: &v1::Encryption) -> String {
+    let Some(key) = &encryption.recovery_key else {
+        return match encryption.pending_recovery_key {
             Some(_) => {
                 "Nothing is encrypted yet. Encryption starts when enough servers are up: scpctl node list\n"
             }
@@ -274,7 +274,7 @@ fn show(it: &v1::Encryption) -> String {
         }
         .into();
     };
-    let protection = match it.threshold {
+    let protection = match encryption.threshold {
         1 => "NOT protected against the loss of a system disk: with fewer than three servers, each has the whole secret.\n\
               Only added disks and a SAN's LUNs are useless by themselves."
             .to_owned(),
@@ -283,29 +283,32 @@ fn show(it: &v1::Encryption) -> String {
              One system disk does have the key of the city's CA, and what is never encrypted: scpctl encryption exposure"
         ),
     };
-    let pending = it
+    let pending = encryption
         .pending_recovery_key
         .as_ref()
         .map(|key| format!("; {} replaces it when enough servers are up", id(key)));
     let mut rows = vec![
         ("recovery code", format!("{}{}", id(key), pending.unwrap_or_default())),
-        ("dealings", it.generation.to_string()),
-        ("volumes and shares", counts(it.volumes, "scpctl volume encrypt NAME")),
-        ("databases", counts(it.databases, "scpctl db encrypt NAME")),
+        ("dealings", encryption.generation.to_string()),
+        ("volumes and shares", counts(encryption.volumes, "scpctl volume encrypt NAME")),
+        ("databases", counts(encryption.databases, "scpctl db encrypt NAME")),
         ("never encrypted", "public images, ephemeral disks, logs of applications, the audit log".into()),
     ];
-    if it.volumes_on_private_images > 0 {
-        let count = it.volumes_on_private_images;
+    if encryption.volumes_on_private_images > 0 {
+        let count = encryption.volumes_on_private_images;
         let why = "began as a private image, snapshot or backup; only what was written since is encrypted";
         rows.insert(3, ("partly encrypted", format!("{count} of those volumes {why}")));
     }
-    if it.shares_outside > 0 {
+    if encryption.shares_outside > 0 {
         rows.push((
             "removed servers",
-            format!("{} with a valid share, until enough servers are up and unlocked", it.shares_outside),
+            format!(
+                "{} with a valid share, until enough servers are up and unlocked",
+                encryption.shares_outside
+            ),
         ));
     }
-    let mut servers: Vec<&v1::EncryptionServer> = it.servers.iter().collect();
+    let mut servers: Vec<&v1::EncryptionServer> = encryption.servers.iter().collect();
     servers.sort_by_key(|server| &server.node.name);
     let servers = servers.into_iter().map(|server| {
         let state = server

@@ -47,10 +47,16 @@ pub async fn erase(app: &App, args: &Erase) -> Result<()> {
     );
     wait::until(app, &name, &remedy, async || {
         let left = client.get_erasure(&id).await?.left;
-        let mut awaited = left.iter().filter(|it| it.in_progress);
-        Ok(awaited
-            .next()
-            .map_or(Ok(()), |it| Err(format!("{} {} {}, {}", kind(&it.kind), it.name, it.place, it.until))))
+        let mut awaited = left.iter().filter(|remaining| remaining.in_progress);
+        Ok(awaited.next().map_or(Ok(()), |remaining| {
+            Err(format!(
+                "{} {} {}, {}",
+                kind(&remaining.kind),
+                remaining.name,
+                remaining.place,
+                remaining.until
+            ))
+        }))
     })
     .await?;
     let path = args.signed.clone().unwrap_or_else(|| format!("erasure-{name}.txt").into());
@@ -117,32 +123,42 @@ pub fn print(app: &App, erasure: &v1::ProjectErasure) -> Result<()> {
     Ok(())
 }
 
-fn render(it: &v1::ProjectErasure) -> String {
+fn render(erasure: &v1::ProjectErasure) -> String {
     let time = |time: Option<v1::Time>| time.map(|time| time.to_string());
     let head = [
-        ("project", Some(format!("{}/{} ({})", it.department, it.project.name, it.project.id))),
-        ("controller", it.controller.clone()),
-        ("requested by", Some(it.requested_by.clone())),
-        ("approved by", Some(it.approved_by.join(", ")).filter(|names| !names.is_empty())),
-        ("started", time(Some(it.started_at))),
-        ("removed", time(it.removed_at).or_else(|| Some("not yet".into()))),
-        ("key destroyed", time(it.key_destroyed_at)),
+        (
+            "project",
+            Some(format!("{}/{} ({})", erasure.department, erasure.project.name, erasure.project.id)),
+        ),
+        ("controller", erasure.controller.clone()),
+        ("requested by", Some(erasure.requested_by.clone())),
+        ("approved by", Some(erasure.approved_by.join(", ")).filter(|names| !names.is_empty())),
+        ("started", time(Some(erasure.started_at))),
+        ("removed", time(erasure.removed_at).or_else(|| Some("not yet".into()))),
+        ("key destroyed", time(erasure.key_destroyed_at)),
     ];
-    let erased = it.erased.iter().map(|it| {
-        [kind(&it.kind), it.name.clone(), it.place.clone(), it.at.to_string(), it.confirmed_by.clone()]
-    });
-    let left = it.left.iter().map(|it| {
+    let erased = erasure.erased.iter().map(|erased| {
         [
-            kind(&it.kind),
-            it.name.clone(),
-            it.place.clone(),
-            time(it.expected_end).unwrap_or_default(),
-            it.until.clone(),
+            kind(&erased.kind),
+            erased.name.clone(),
+            erased.place.clone(),
+            erased.at.to_string(),
+            erased.confirmed_by.clone(),
+        ]
+    });
+    let left = erasure.left.iter().map(|remaining| {
+        [
+            kind(&remaining.kind),
+            remaining.name.clone(),
+            remaining.place.clone(),
+            time(remaining.expected_end).unwrap_or_default(),
+            remaining.until.clone(),
         ]
     });
     let mut parts = vec![fields(head.into_iter().filter_map(|(name, value)| Some((name, value?))))];
     parts.extend(
-        (!it.erased.is_empty()).then(|| table(["ERASED", "NAME", "PLACE", "AT", "CONFIRMED BY"], erased)),
+        (!erasure.erased.is_empty())
+            .then(|| table(["ERASED", "NAME", "PLACE", "AT", "CONFIRMED BY"], erased)),
     );
     parts.push(table(["LEFT", "NAME", "PLACE", "EXPECTED END", "KEPT"], left));
     parts.join("\n")

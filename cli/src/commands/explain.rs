@@ -46,12 +46,12 @@ pub async fn warn_if_unplaceable<T: v1::ResourceKind>(id: &str, app: &App) {
     }
 }
 
-fn render_copies(it: &v1::CopiesExplanation) -> String {
-    text(&it.summary, &it.nodes, it.remedy.as_deref())
+fn render_copies(explanation: &v1::CopiesExplanation) -> String {
+    text(&explanation.summary, &explanation.nodes, explanation.remedy.as_deref())
 }
 
-pub fn render(it: &v1::Explanation) -> String {
-    text(&it.summary, &it.nodes, it.remedy.as_deref())
+pub fn render(explanation: &v1::Explanation) -> String {
+    text(&explanation.summary, &explanation.nodes, explanation.remedy.as_deref())
 }
 
 fn text(summary: &str, nodes: &[v1::NodeVerdict], remedy: Option<&str>) -> String {

@@ -151,14 +151,16 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Accept { file, controller, yes } => accept(app, file, controller.as_deref(), *yes).await,
         Command::List => {
             let page = |query| client.list_resources::<v1::Treaty>(query);
-            let all = app.all(v1::ListQuery::default(), page, |it| &it.name).await?;
+            let all = app.all(v1::ListQuery::default(), page, |treaty| &treaty.name).await?;
             if all.is_empty() {
                 app.out.talk("There is no treaty yet. Write one: scpctl federate invite CITY --controller TEXT --until DAY");
             }
             app.out.data(&all, |all| rows(all))
         }
         Command::Show { city } => {
-            app.out.data(&client.get_resource::<v1::Treaty>(city, None).await?, |it| clean(&it.spec.document))
+            app.out.data(&client.get_resource::<v1::Treaty>(city, None).await?, |treaty| {
+                clean(&treaty.spec.document)
+            })
         }
         Command::Suspend { city } => suspend(app, city, true).await,
         Command::Resume { city } => suspend(app, city, false).await,
@@ -249,22 +251,22 @@ fn until(treaty: &v1::Treaty) -> String {
 fn rows(all: &[Treaty]) -> String {
     table(
         ["CITY", "COUNTRY", "STATE", "MAY ASK", "UNTIL"],
-        all.iter().map(|it| {
-            let spec = &it.spec;
-            [it.name.clone(), spec.country.clone(), phase(spec).into(), questions(spec), until(spec)]
+        all.iter().map(|treaty| {
+            let spec = &treaty.spec;
+            [treaty.name.clone(), spec.country.clone(), phase(spec).into(), questions(spec), until(spec)]
         }),
     )
 }
 
-fn show(it: &Treaty) -> String {
+fn show(treaty: &Treaty) -> String {
     fields([
-        ("city", it.name.clone()),
-        ("country", it.spec.country.clone()),
-        ("controller", it.spec.controller.clone()),
-        ("state", phase(&it.spec).into()),
-        ("may ask", questions(&it.spec)),
-        ("about data", it.spec.data.clone()),
-        ("until", until(&it.spec)),
-        ("key", it.spec.key.clone()),
+        ("city", treaty.name.clone()),
+        ("country", treaty.spec.country.clone()),
+        ("controller", treaty.spec.controller.clone()),
+        ("state", phase(&treaty.spec).into()),
+        ("may ask", questions(&treaty.spec)),
+        ("about data", treaty.spec.data.clone()),
+        ("until", until(&treaty.spec)),
+        ("key", treaty.spec.key.clone()),
     ])
 }

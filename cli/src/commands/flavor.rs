@@ -62,7 +62,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Label(order) => label::set(app, "flavors", None, order, show).await,
         Command::List(label) => {
             let flavors = app
-                .all(label.of(v1::ListQuery::default()), |query| client.list_flavors(query), |it| &it.name)
+                .all(
+                    label.of(v1::ListQuery::default()),
+                    |query| client.list_flavors(query),
+                    |flavor| &flavor.name,
+                )
                 .await?;
             app.out.data(&flavors, |flavors| rows(flavors))
         }
@@ -93,29 +97,32 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 fn rows(flavors: &[v1::Flavor]) -> String {
     table(
         ["NAME", "VCPUS", "MEMORY", "DISK", "ID"],
-        flavors.iter().map(|it| {
+        flavors.iter().map(|flavor| {
             [
-                it.name.clone(),
-                it.resources.vcpus.to_string(),
-                mib(it.resources.memory_mib),
-                mib(it.resources.disk_mib),
-                it.id.clone(),
+                flavor.name.clone(),
+                flavor.resources.vcpus.to_string(),
+                mib(flavor.resources.memory_mib),
+                mib(flavor.resources.disk_mib),
+                flavor.id.clone(),
             ]
         }),
     )
 }
 
-fn show(it: &v1::Flavor) -> String {
+fn show(flavor: &v1::Flavor) -> String {
     let about = [
-        ("name", it.name.clone()),
-        ("id", it.id.clone()),
-        ("vcpus", it.resources.vcpus.to_string()),
-        ("memory", mib(it.resources.memory_mib)),
-        ("disk", mib(it.resources.disk_mib)),
-        ("nested", if it.nested_virtualisation { "yes" } else { "no" }.into()),
-        ("created", it.created_at.to_string()),
+        ("name", flavor.name.clone()),
+        ("id", flavor.id.clone()),
+        ("vcpus", flavor.resources.vcpus.to_string()),
+        ("memory", mib(flavor.resources.memory_mib)),
+        ("disk", mib(flavor.resources.disk_mib)),
+        ("nested", if flavor.nested_virtualisation { "yes" } else { "no" }.into()),
+        ("created", flavor.created_at.to_string()),
     ];
     fields(
-        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+        about
+            .into_iter()
+            .chain(label::row(&flavor.labels))
+            .chain(super::annotate::rows(flavor.annotations.as_ref())),
     )
 }

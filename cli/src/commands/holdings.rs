@@ -104,23 +104,30 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
 }
 
 async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Result<()> {
-    let outside = || listed.holdings.iter().filter_map(|it| Some((it, it.outside.as_ref()?)));
-    let is_named = |text: &str, it: &v1::Holding, copy: &v1::OutsideCopy| match text.parse::<u64>() {
+    let outside = || listed.holdings.iter().filter_map(|holding| Some((holding, holding.outside.as_ref()?)));
+    let is_named = |text: &str, holding: &v1::Holding, copy: &v1::OutsideCopy| match text.parse::<u64>() {
         Ok(number) => number == copy.number,
-        Err(_) => copy.on_former_server && it.node.name == text,
+        Err(_) => copy.on_former_server && holding.node.name == text,
     };
-    if let Some(text) = wanted.iter().find(|text| !outside().any(|(it, copy)| is_named(text, it, copy))) {
+    if let Some(text) =
+        wanted.iter().find(|text| !outside().any(|(holding, copy)| is_named(text, holding, copy)))
+    {
         return Err(CliError::usage(format!(
             "{text} is neither the number of a listed copy nor a former server with data"
         ))
         .remedy("see the list: scpctl where"));
     }
     let named: Vec<_> =
-        outside().filter(|(it, copy)| wanted.iter().any(|text| is_named(text, it, copy))).collect();
+        outside().filter(|(holding, copy)| wanted.iter().any(|text| is_named(text, holding, copy))).collect();
     let copies = named.iter().map(|(_, copy)| copy.number).collect();
     let confirmed = app.client().await?.confirm_erasure(&v1::ErasureConfirm { copies }).await?;
-    for (it, copy) in named {
-        app.out.talk(format!("Confirmed as erased: {} {}, {}.", kind(&it.kind), it.name, copy.place));
+    for (holding, copy) in named {
+        app.out.talk(format!(
+            "Confirmed as erased: {} {}, {}.",
+            kind(&holding.kind),
+            holding.name,
+            copy.place
+        ));
     }
     app.out.data(&confirmed, |_| String::new())
 }
@@ -181,7 +188,8 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     if !said.not_listed.is_empty() {
         app.out.talk(format!("Not listed: {}.", said.not_listed.join("; ")));
     }
-    let outside = said.holdings.iter().filter(|it| it.outside.is_some() && it.until.is_none()).count();
+    let outside =
+        said.holdings.iter().filter(|holding| holding.outside.is_some() && holding.until.is_none()).count();
     if outside > 0 {
         app.out.talk(format!(
             "The city does not manage {outside} of them. Once one is erased: scpctl where --confirm-erased NUMBER"
@@ -193,10 +201,10 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     if said.at < said.known_from {
         app.out.talk(format!("What ended before {} is not known any more.", said.known_from));
     }
-    for it in said.holdings.iter().filter(|it| it.until.is_none()) {
-        if let Some(forbidden) = &it.forbidden {
-            let (kind, name, node) = (kind(&it.kind), &it.name, &it.node.name);
-            app.out.talk(match &it.outside {
+    for holding in said.holdings.iter().filter(|holding| holding.until.is_none()) {
+        if let Some(forbidden) = &holding.forbidden {
+            let (kind, name, node) = (kind(&holding.kind), &holding.name, &holding.node.name);
+            app.out.talk(match &holding.outside {
                 Some(copy) => format!("The {kind} {name}, {}, may not be there ({forbidden}).", copy.place),
                 None => format!("The {kind} {name} may not be on {node} any more ({forbidden})."),
             });
@@ -210,8 +218,8 @@ fn kind(word: &str) -> String {
     word.replace('_', " ")
 }
 
-fn country(it: &v1::Holding) -> &str {
-    if it.country == v1::COUNTRY_UNKNOWN { "(unknown)" } else { &it.country }
+fn country(holding: &v1::Holding) -> &str {
+    if holding.country == v1::COUNTRY_UNKNOWN { "(unknown)" } else { &holding.country }
 }
 
 /// Describes a copy of data outside the city by its number, data class and location, as in
@@ -225,17 +233,17 @@ fn note(copy: &v1::OutsideCopy) -> String {
 fn rows(holdings: &[v1::Holding]) -> String {
     table(
         ["PROJECT", "WHAT", "NAME", "NODE", "COUNTRY", "LAW", "SINCE", "UNTIL", "OUTSIDE"],
-        holdings.iter().map(|it| {
+        holdings.iter().map(|holding| {
             [
-                it.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone()),
-                format!("{}{}", kind(&it.kind), if it.in_trash { " (trash)" } else { "" }),
-                it.name.clone(),
-                it.node.name.clone(),
-                country(it).to_owned(),
-                it.legal_basis.clone(),
-                it.since.to_string(),
-                it.until.map(|until| until.to_string()).unwrap_or_default(),
-                it.outside.as_ref().map(note).unwrap_or_default(),
+                holding.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone()),
+                format!("{}{}", kind(&holding.kind), if holding.in_trash { " (trash)" } else { "" }),
+                holding.name.clone(),
+                holding.node.name.clone(),
+                country(holding).to_owned(),
+                holding.legal_basis.clone(),
+                holding.since.to_string(),
+                holding.until.map(|until| until.to_string()).unwrap_or_default(),
+                holding.outside.as_ref().map(note).unwrap_or_default(),
             ]
         }),
     )

@@ -113,7 +113,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let client = app.client().await?;
             let project = if *all_projects { None } else { app.project() };
             let mut images = app
-                .all(label.of(v1::ListQuery::default()), |query| client.list_images(query), |it| &it.name)
+                .all(
+                    label.of(v1::ListQuery::default()),
+                    |query| client.list_images(query),
+                    |image| &image.name,
+                )
                 .await?;
             images.retain(|image| usable_in(image, project.as_deref()));
             app.out.data(&images, |images| rows(images))
@@ -256,7 +260,7 @@ pub(super) async fn send(
             }
             // The upload itself reports any failure.
             let answer = client.image_conversion(id, about.project.as_deref()).await;
-            let Some(percent) = answer.ok().and_then(|it| it.percent) else { continue };
+            let Some(percent) = answer.ok().and_then(|answer| answer.percent) else { continue };
             bar.set_message(format!("converting: {percent} %"));
             if bar.is_hidden() && printed.replace(percent / 10) != Some(percent / 10) {
                 app.out.talk(format!("Converting: {percent} %"));
@@ -299,7 +303,7 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
 async fn later(client: &Client) -> String {
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await.unwrap_or_default();
     let down: Vec<_> =
-        nodes.into_iter().filter(|it| it.phase == v1::NodePhase::Down).map(|it| it.name).collect();
+        nodes.into_iter().filter(|node| node.phase == v1::NodePhase::Down).map(|node| node.name).collect();
     match down.is_empty() {
         true => "; the others are down or draining".into(),
         false => format!("; the others are down, and get it later: {}", down.join(", ")),
@@ -415,65 +419,65 @@ fn visibility(visibility: v1::Visibility) -> &'static str {
     }
 }
 
-fn replica(it: &v1::Replica) -> String {
-    let state = match it.state {
+fn replica(replica: &v1::Replica) -> String {
+    let state = match replica.state {
         v1::ReplicaState::Assigned => "being fetched",
         v1::ReplicaState::Held => "held",
         v1::ReplicaState::Failed => "failed",
     };
-    match &it.message {
-        Some(message) => format!("{}: {state}: {message}", it.node.name),
-        None => format!("{}: {state}", it.node.name),
+    match &replica.message {
+        Some(message) => format!("{}: {state}: {message}", replica.node.name),
+        None => format!("{}: {state}", replica.node.name),
     }
 }
 
 fn rows(images: &[v1::Image]) -> String {
     table(
         ["NAME", "PHASE", "FORMAT", "SIZE", "DISK", "VISIBLE", "REPLICAS", "PROJECT", "ID"],
-        images.iter().map(|it| {
+        images.iter().map(|image| {
             [
-                it.name.clone(),
-                state(it),
-                format(it).into(),
-                size(it),
-                bytes(it.virtual_size_bytes),
-                visibility(it.visibility).into(),
-                format!("{}/{}", it.replicas_held, it.replicas_wanted),
-                it.project.name.clone(),
-                it.id.clone(),
+                image.name.clone(),
+                state(image),
+                format(image).into(),
+                size(image),
+                bytes(image.virtual_size_bytes),
+                visibility(image.visibility).into(),
+                format!("{}/{}", image.replicas_held, image.replicas_wanted),
+                image.project.name.clone(),
+                image.id.clone(),
             ]
         }),
     )
 }
 
-pub(super) fn show(it: &v1::Image) -> String {
-    let firmware = match it.firmware {
+pub(super) fn show(image: &v1::Image) -> String {
+    let firmware = match image.firmware {
         v1::Firmware::Bios => "BIOS",
         v1::Firmware::Uefi => "UEFI",
     };
-    let copied_from = it.origin.iter().map(|origin| ("copied from", origin.clone()));
+    let copied_from = image.origin.iter().map(|origin| ("copied from", origin.clone()));
     let about = [
-        ("name", it.name.clone()),
-        ("id", it.id.clone()),
-        ("project", it.project.name.clone()),
-        ("phase", state(it)),
-        ("format", format(it).into()),
-        ("size", size(it)),
-        ("disk", bytes(it.virtual_size_bytes)),
+        ("name", image.name.clone()),
+        ("id", image.id.clone()),
+        ("project", image.project.name.clone()),
+        ("phase", state(image)),
+        ("format", format(image).into()),
+        ("size", size(image)),
+        ("disk", bytes(image.virtual_size_bytes)),
         ("starts", format!("by {firmware}")),
-        ("visible", visibility(it.visibility).into()),
-        ("digest", if it.in_replicas { "-".into() } else { format!("sha256:{}", it.digest) }),
-        ("replicas", it.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
-        ("created", it.created_at.to_string()),
+        ("visible", visibility(image.visibility).into()),
+        ("digest", if image.in_replicas { "-".into() } else { format!("sha256:{}", image.digest) }),
+        ("replicas", image.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
+        ("created", image.created_at.to_string()),
     ];
     fields(
         about
             .into_iter()
-            .chain(it.expires_at.map(|at| ("expires", at.to_string())))
+            .chain(image.expires_at.map(|at| ("expires", at.to_string())))
             .chain(copied_from)
-            .chain(super::image_settings::rows(it))
-            .chain(label::row(&it.labels))
-            .chain(super::annotate::rows(it.annotations.as_ref())),
+            .chain(super::image_settings::rows(image))
+            .chain(label::row(&image.labels))
+            .chain(super::annotate::rows(image.annotations.as_ref())),
     )
 }
 

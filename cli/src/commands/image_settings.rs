@@ -39,7 +39,9 @@ pub async fn apply(set: &Set, app: &App) -> Result<v1::Image> {
     let client = app.client().await?;
     let image = client.get_image(&set.name, app.within(&set.name).as_deref()).await?;
     let change = v1::ImageChange {
-        visibility: set.public.map(|it| if it { v1::Visibility::Public } else { v1::Visibility::Private }),
+        visibility: set
+            .public
+            .map(|is_public| if is_public { v1::Visibility::Public } else { v1::Visibility::Private }),
         protected: set.protected,
         deactivated: set.deactivated,
         min_disk_mib: set.min_disk,

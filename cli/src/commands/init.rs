@@ -196,8 +196,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let made = made?;
     // Print before anything else can fail: the password and the token are never shown again.
     let code = RecoveryCode::generate();
-    app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |it| {
-        show(&made, it.recovery_code.as_deref())
+    app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |shown| {
+        show(&made, shown.recovery_code.as_deref())
     })?;
     remember(app, &made, admin_password.or(made.admin_password.clone())).await;
     if made.admin_password.is_some() {
@@ -230,7 +230,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let begun = begun?;
     let shown_code = given.is_none().then(RecoveryCode::generate);
     let shown = WithCode { answer: &begun, recovery_code: shown_code.as_ref().map(RecoveryCode::reveal) };
-    app.out.data(&shown, |it| show(&begun.city, it.recovery_code.as_deref()))?;
+    app.out.data(&shown, |shown| show(&begun.city, shown.recovery_code.as_deref()))?;
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
     // Enable encryption with the recovery code. If the user supplied the code, the restored city is already
@@ -244,7 +244,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
         city.city
     ));
     if !lost.is_empty() {
-        let rows = lost.iter().map(|it| [it.kind.clone(), it.name.clone(), it.project.clone()]);
+        let rows = lost.iter().map(|lost| [lost.kind.clone(), lost.name.clone(), lost.project.clone()]);
         let remedy = match backup.starts_with(VAULT_BACKUP.as_bytes()) {
             true => {
                 "Sign a new treaty with the partner city, and restore their data: scpctl backup vault restore CITY --wait"

@@ -110,11 +110,11 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
     let mut last = None;
     loop {
         match client.get_node(&joined.node).await {
-            Ok(it) if it.phase != v1::NodePhase::Down => {
-                let known = it.role != v1::NodeRole::Subscriber;
+            Ok(node) if node.phase != v1::NodePhase::Down => {
+                let known = node.role != v1::NodeRole::Subscriber;
                 if known || begun.elapsed() >= ROLE_TIMEOUT {
                     spinner.finish_and_clear();
-                    app.out.detail(format!("{} is a {}", it.name, node::role(it.role)));
+                    app.out.detail(format!("{} is a {}", node.name, node::role(node.role)));
                     return Ok(());
                 }
             }

@@ -58,7 +58,9 @@ fn show(overview: &Overview) -> String {
 
 pub async fn approve(app: &App, client: &Client, node: &str) -> Result<()> {
     let server = client.approve_join(node).await?;
-    app.out.data(&server, |it| format!("{} ({}, at {}) is approved.\n", it.name, it.id, it.address))?;
+    app.out.data(&server, |server| {
+        format!("{} ({}, at {}) is approved.\n", server.name, server.id, server.address)
+    })?;
     app.out.talk("It becomes a member when the same scpctl join is repeated on it, within a day.");
     Ok(())
 }

@@ -69,7 +69,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 .all(
                     label.of(app.list_query(*all_projects)),
                     |query| client.list_keypairs(query),
-                    |it| &it.name,
+                    |keypair| &keypair.name,
                 )
                 .await?;
             app.out.data(&keypairs, |keypairs| rows(keypairs))
@@ -140,22 +140,30 @@ fn generate(path: &Path, name: &str) -> Result<String> {
 fn rows(keypairs: &[v1::Keypair]) -> String {
     table(
         ["NAME", "FINGERPRINT", "PROJECT", "ID"],
-        keypairs
-            .iter()
-            .map(|it| [it.name.clone(), it.fingerprint.clone(), it.project.name.clone(), it.id.clone()]),
+        keypairs.iter().map(|keypair| {
+            [
+                keypair.name.clone(),
+                keypair.fingerprint.clone(),
+                keypair.project.name.clone(),
+                keypair.id.clone(),
+            ]
+        }),
     )
 }
 
-fn show(it: &v1::Keypair) -> String {
+fn show(keypair: &v1::Keypair) -> String {
     let about = [
-        ("name", it.name.clone()),
-        ("id", it.id.clone()),
-        ("project", it.project.name.clone()),
-        ("fingerprint", it.fingerprint.clone()),
-        ("public key", it.public_key.clone()),
-        ("created", it.created_at.to_string()),
+        ("name", keypair.name.clone()),
+        ("id", keypair.id.clone()),
+        ("project", keypair.project.name.clone()),
+        ("fingerprint", keypair.fingerprint.clone()),
+        ("public key", keypair.public_key.clone()),
+        ("created", keypair.created_at.to_string()),
     ];
     fields(
-        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+        about
+            .into_iter()
+            .chain(label::row(&keypair.labels))
+            .chain(super::annotate::rows(keypair.annotations.as_ref())),
     )
 }

@@ -79,7 +79,10 @@ async fn erase(app: &App, name: &str) -> Result<()> {
 }
 
 fn listed(left: &LocalLeft) -> String {
-    let lines: Vec<String> =
-        left.remnants.iter().map(|it| format!("  {}: {}", clean(&it.path), clean(&it.what))).collect();
+    let lines: Vec<String> = left
+        .remnants
+        .iter()
+        .map(|remnant| format!("  {}: {}", clean(&remnant.path), clean(&remnant.what)))
+        .collect();
     lines.join("\n")
 }

@@ -162,7 +162,8 @@ async fn through_console(client: &Client, context: &Context) -> Result<(String, 
 pub async fn log_out(app: &App) -> Result<()> {
     let mut store = app.store()?;
     let found = store.find(app.global.context.as_deref())?;
-    let (name, mut context) = found.map(|(name, it)| (name.to_owned(), it.clone())).unwrap_or_default();
+    let (name, mut context) =
+        found.map(|(name, stored)| (name.to_owned(), stored.clone())).unwrap_or_default();
     if crate::app::of_environment("SCP_TOKEN").is_some() {
         app.out.note(
             "warning: the token in SCP_TOKEN stays valid. To revoke it, find its name: scpctl token list",

@@ -112,7 +112,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Approve(Name { name }) => join_approval::approve(app, client, name).await,
         Command::List(label) => {
             let query = label.of(v1::ListQuery::default());
-            let nodes = app.all(query, |query| client.list_nodes(query), |it| &it.name).await?;
+            let nodes = app.all(query, |query| client.list_nodes(query), |node| &node.name).await?;
             app.out.data(&nodes, |nodes| rows(nodes))
         }
         Command::Label(order) => label::set(app, "nodes", None, order, show).await,
@@ -230,7 +230,10 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
         ));
     }
     lines.extend(
-        preview.restarted.iter().map(|it| format!("VM {} cannot move live: {}.", it.vm.name, it.why)),
+        preview
+            .restarted
+            .iter()
+            .map(|restarted| format!("VM {} cannot move live: {}.", restarted.vm.name, restarted.why)),
     );
     if preview.live > 0 && !preview.restarted.is_empty() {
         lines.push("These are shut down and started elsewhere. A guest that does not react is powered off after its shutdown timeout.".into());
@@ -241,10 +244,14 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
                 .to_owned(),
         );
     }
-    lines.extend(preview.staying.iter().map(|it| format!("VM {} cannot move: {}.", it.vm.name, it.why)));
+    lines.extend(
+        preview.staying.iter().map(|staying| format!("VM {} cannot move: {}.", staying.vm.name, staying.why)),
+    );
     let databases = preview.staying_databases.iter();
-    lines.extend(databases.map(|it| format!("Database {} cannot move: {}.", it.database.name, it.why)));
-    lines.extend(preview.staying_apps.iter().map(|it| format!("Cannot move: {it}.")));
+    lines.extend(
+        databases.map(|staying| format!("Database {} cannot move: {}.", staying.database.name, staying.why)),
+    );
+    lines.extend(preview.staying_apps.iter().map(|app| format!("Cannot move: {app}.")));
     if is_blocked(preview) {
         lines.push("The drain does not end while they are there.".into());
     }
@@ -265,5 +272,5 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
 }
 
 async fn all(app: &App, client: &Client) -> Result<Vec<v1::Node>> {
-    app.all(v1::ListQuery::default(), |query| client.list_nodes(query), |it| &it.name).await
+    app.all(v1::ListQuery::default(), |query| client.list_nodes(query), |node| &node.name).await
 }

@@ -74,8 +74,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Config(config) => configure(config, app).await,
         Command::Directory => app.out.data(&app.client().await?.directory().await?, |directory| {
-            let rows =
-                directory.entries.iter().map(|it| [it.kind.clone(), it.summary.clone(), it.id.clone()]);
+            let rows = directory
+                .entries
+                .iter()
+                .map(|entry| [entry.kind.clone(), entry.summary.clone(), entry.id.clone()]);
             table(["KIND", "SUMMARY", "ID"], rows)
         }),
     }
@@ -131,7 +133,8 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
 /// The address of a node: from `--node`, or else from the saved context, or else the first node that the city lists.
 async fn node(app: &App) -> Result<String> {
     let store = app.store()?;
-    let of_context = store.find(app.global.context.as_deref())?.and_then(|(_, it)| it.nodes.first().cloned());
+    let of_context =
+        store.find(app.global.context.as_deref())?.and_then(|(_, stored)| stored.nodes.first().cloned());
     if let Some(node) = app.global.node.as_deref().map(address).or(of_context) {
         return Ok(node);
     }

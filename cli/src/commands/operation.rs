@@ -67,7 +67,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let operation = find(which, app).await?;
             let ended = follow_through_outages(operation, app).await?;
             if let Some(path) = save {
-                let file = workflow::result(ended.report.result.clone()).ok().and_then(|it: Outcome| it.file);
+                let file = workflow::result(ended.report.result.clone())
+                    .ok()
+                    .and_then(|outcome: Outcome| outcome.file);
                 let file =
                     file.ok_or_else(|| CliError::usage("this operation has written no dump for you"))?;
                 workflow::write_file(path, async |part| workflow::download(&file, part, app).await).await?;
@@ -82,7 +84,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 async fn list(query: v1::ListQuery, app: &App) -> Result<Vec<Operation>> {
     let client = app.client().await?;
     let mut all = collect(query, |query| client.list_operations(query)).await?;
-    all.sort_by_key(|it| it.started_at);
+    all.sort_by_key(|operation| operation.started_at);
     Ok(all)
 }
 
@@ -94,7 +96,7 @@ async fn find(which: &Which, app: &App) -> Result<Operation> {
     }
     let all = list(v1::ListQuery { name: Some(name.clone()), ..app.list_query(false) }, app).await?;
     let (mut running, mut ended): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|it| it.phase == OperationPhase::Running);
+        all.into_iter().partition(|operation| operation.phase == OperationPhase::Running);
     if running.len() > 1 {
         return Err(CliError::usage(format!("several running operations are named {name}"))
             .remedy("use an id: scpctl operation list --running"));
@@ -126,7 +128,7 @@ pub(crate) async fn follow<T>(
     shown.bar.iter().for_each(ProgressBar::finish_and_clear);
     app.waiting(None);
     outcome.map_err(|error| match shown.last {
-        Some(it) => explained(error, &it),
+        Some(operation) => explained(error, &operation),
         None => error,
     })
 }
@@ -149,11 +151,11 @@ fn explained(mut error: CliError, operation: &Operation) -> CliError {
         }
         return error.remedy(format!("follow it again: scpctl operation wait {}", operation.id));
     }
-    if let Some(late) = operation.error.as_ref().filter(|it| it.code == "timeout") {
+    if let Some(late) = operation.error.as_ref().filter(|error| error.code == "timeout") {
         (error.exit, error.remedy) = (Exit::Timeout, late.remedy.clone());
     }
     match operation.created.is_empty() {
-        true if operation.report.notes.iter().any(|it| it.starts_with("Created ")) => {
+        true if operation.report.notes.iter().any(|note| note.starts_with("Created ")) => {
             error.because("what the operation had created is deleted again")
         }
         true => error,
@@ -188,7 +190,7 @@ impl Shown<'_> {
                 .contains(&before.attempts)
                 .then(|| format!("It was interrupted, and starts again on {}.", runner.name)),
         });
-        let before = before.map(|it| it.report).unwrap_or_default();
+        let before = before.map(|operation| operation.report).unwrap_or_default();
         let known = report.notes.iter().zip(&before.notes).take_while(|(new, old)| new == old).count();
         lines.extend_from_slice(&report.notes[known..]);
         if let Some(bar) = self.bar.take_if(|_| operation.progress.is_none()) {
@@ -216,8 +218,8 @@ impl Shown<'_> {
     }
 }
 
-fn phase(it: &Operation) -> String {
-    match (it.phase, it.progress) {
+fn phase(operation: &Operation) -> String {
+    match (operation.phase, operation.progress) {
         (OperationPhase::Running, Some(at)) => {
             format!("running: {} of {}", bytes(at.done_bytes), bytes(at.total_bytes))
         }
@@ -228,35 +230,43 @@ fn phase(it: &Operation) -> String {
     }
 }
 
-fn created(it: &Operation) -> String {
-    it.created.iter().map(|it| format!("{} {}", it.kind, it.name)).collect::<Vec<_>>().join(", ")
+fn created(operation: &Operation) -> String {
+    operation
+        .created
+        .iter()
+        .map(|created| format!("{} {}", created.kind, created.name))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
-fn row(it: &Operation) -> [String; 6] {
+fn row(operation: &Operation) -> [String; 6] {
     [
-        it.name.clone(),
-        it.kind.replace('_', " "),
-        phase(it),
-        it.runner.name.clone(),
-        it.started_at.to_string(),
-        it.id.clone(),
+        operation.name.clone(),
+        operation.kind.replace('_', " "),
+        phase(operation),
+        operation.runner.name.clone(),
+        operation.started_at.to_string(),
+        operation.id.clone(),
     ]
 }
 
-pub(crate) fn show(it: &Operation) -> String {
-    let error = it.error.as_ref().filter(|_| it.phase == OperationPhase::Failed);
+pub(crate) fn show(operation: &Operation) -> String {
+    let error = operation.error.as_ref().filter(|_| operation.phase == OperationPhase::Failed);
     let further = [
-        ("project", it.project.as_ref().map(|it| it.name.clone())),
-        ("started by", Some(it.started_by.clone())),
-        ("attempts", (it.attempts > 1).then(|| it.attempts.to_string())),
-        ("ended", it.ended_at.map(|at| at.to_string())),
-        ("waits because", it.obstacle.as_ref().map(ToString::to_string).or(it.report.waiting_for.clone())),
-        ("notes", Some(it.report.notes.join("\n")).filter(|text| !text.is_empty())),
+        ("project", operation.project.as_ref().map(|project| project.name.clone())),
+        ("started by", Some(operation.started_by.clone())),
+        ("attempts", (operation.attempts > 1).then(|| operation.attempts.to_string())),
+        ("ended", operation.ended_at.map(|at| at.to_string())),
+        (
+            "waits because",
+            operation.obstacle.as_ref().map(ToString::to_string).or(operation.report.waiting_for.clone()),
+        ),
+        ("notes", Some(operation.report.notes.join("\n")).filter(|text| !text.is_empty())),
         ("error", error.map(ToString::to_string)),
-        ("why", error.and_then(|it| it.reason.clone())),
-        ("remedy", error.and_then(|it| it.remedy.clone())),
-        ("created", Some(created(it)).filter(|text| !text.is_empty())),
+        ("why", error.and_then(|error| error.reason.clone())),
+        ("remedy", error.and_then(|error| error.remedy.clone())),
+        ("created", Some(created(operation)).filter(|text| !text.is_empty())),
     ];
-    let always = ["name", "kind", "phase", "node", "started", "id"].into_iter().zip(row(it));
+    let always = ["name", "kind", "phase", "node", "started", "id"].into_iter().zip(row(operation));
     fields(always.chain(further.into_iter().filter_map(|(name, value)| Some((name, value?)))))
 }

@@ -110,12 +110,12 @@ pub async fn proxy(command: &Proxy, app: &App) -> Result<()> {
     };
     app.out.data(&settings.outbound_proxy, |proxy| match proxy {
         None => "The city has no outbound proxy.\n".to_owned(),
-        Some(it) => fields([
-            ("proxy", it.url.clone()),
-            ("login", if it.has_login { "set" } else { "none" }.into()),
-            ("CA", if it.has_ca { "set" } else { "none" }.into()),
-            ("exceptions", it.exceptions.join(",")),
-            ("build domains", it.build_domains.join(",")),
+        Some(proxy) => fields([
+            ("proxy", proxy.url.clone()),
+            ("login", if proxy.has_login { "set" } else { "none" }.into()),
+            ("CA", if proxy.has_ca { "set" } else { "none" }.into()),
+            ("exceptions", proxy.exceptions.join(",")),
+            ("build domains", proxy.build_domains.join(",")),
         ]),
     })
 }
@@ -127,13 +127,13 @@ async fn test(url: Option<String>, app: &App) -> Result<()> {
             .remedy("give one: scpctl proxy test URL"));
     }
     app.out.data(&report, |report| {
-        let rows = report.checks.iter().cloned().map(|it| {
-            let through = it.proxy.unwrap_or_else(|| "direct".into());
-            [it.node, it.destination, through, it.failure.unwrap_or_else(|| "reached".into())]
+        let rows = report.checks.iter().cloned().map(|check| {
+            let through = check.proxy.unwrap_or_else(|| "direct".into());
+            [check.node, check.destination, through, check.failure.unwrap_or_else(|| "reached".into())]
         });
         table(["NODE", "DESTINATION", "THROUGH", "RESULT"], rows)
     })?;
-    match report.checks.iter().filter(|it| it.failure.is_some()).count() {
+    match report.checks.iter().filter(|check| check.failure.is_some()).count() {
         0 => Ok(()),
         failed => Err(CliError::failed(format!("{failed} of {} connections failed", report.checks.len()))
             .remedy("allow the destination at the proxy, or correct the login, the exceptions or the CA: scpctl proxy set --help")),
@@ -146,14 +146,14 @@ pub async fn mail(command: &Mail, app: &App) -> Result<()> {
         Mail::Queue => app.slow_client().await?.with_consistency(Consistency::Stale).mail_queue().await?,
     };
     app.out.data(&queue, |queue| {
-        let rows = queue.mails.iter().cloned().map(|it| {
+        let rows = queue.mails.iter().cloned().map(|mail| {
             [
-                it.queued_at.to_string(),
-                it.node,
-                it.project,
-                it.app,
-                it.bytes.to_string(),
-                it.error.unwrap_or_default(),
+                mail.queued_at.to_string(),
+                mail.node,
+                mail.project,
+                mail.app,
+                mail.bytes.to_string(),
+                mail.error.unwrap_or_default(),
             ]
         });
         let list = table(["QUEUED", "NODE", "PROJECT", "APP", "BYTES", "LAST ERROR"], rows);

@@ -77,17 +77,20 @@ fn promises_too_much(node: &v1::NodeBrief) -> bool {
 }
 
 /// Formats the ratios in one line.
-pub fn ratios(it: &v1::Overcommit) -> String {
-    format!("vCPUs {} %, memory {} %, disk {} %", it.vcpus_percent, it.memory_percent, it.disk_percent)
+pub fn ratios(overcommit: &v1::Overcommit) -> String {
+    format!(
+        "vCPUs {} %, memory {} %, disk {} %",
+        overcommit.vcpus_percent, overcommit.memory_percent, overcommit.disk_percent
+    )
 }
 
-fn show(it: &v1::Overcommit, status: &v1::Status) -> String {
+fn show(overcommit: &v1::Overcommit, status: &v1::Status) -> String {
     let (used, all) = (&status.allocated, &status.offered);
     let of = |percent: u32, used: String, all: String| format!("{percent} %: {used} of {all} allocated");
     fields([
-        ("vCPUs", of(it.vcpus_percent, used.vcpus.to_string(), all.vcpus.to_string())),
-        ("memory", of(it.memory_percent, mib(used.memory_mib), mib(all.memory_mib))),
-        ("disk", of(it.disk_percent, mib(used.disk_mib), mib(all.disk_mib))),
+        ("vCPUs", of(overcommit.vcpus_percent, used.vcpus.to_string(), all.vcpus.to_string())),
+        ("memory", of(overcommit.memory_percent, mib(used.memory_mib), mib(all.memory_mib))),
+        ("disk", of(overcommit.disk_percent, mib(used.disk_mib), mib(all.disk_mib))),
     ])
 }
 

@@ -48,7 +48,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&set, |set| format!("{}\n", clean(set.controller.as_deref().unwrap_or(NOT_STATED))))
         }
         Command::Record { file } => {
-            let write = match file.extension().and_then(|it| it.to_str()).map(str::to_lowercase).as_deref() {
+            let write = match file
+                .extension()
+                .and_then(|extension| extension.to_str())
+                .map(str::to_lowercase)
+                .as_deref()
+            {
                 Some("html" | "htm") => page,
                 Some("csv") => csv,
                 _ => {
@@ -65,8 +70,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             if record.controller.is_none() {
                 app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");
             }
-            if let Some(it) = record.activities.iter().find(|it| it.purposes.is_none()) {
-                let name = &it.project.name;
+            if let Some(activity) = record.activities.iter().find(|activity| activity.purposes.is_none()) {
+                let name = &activity.project.name;
                 app.out.talk(format!(
                     "Not every project states its purposes: scpctl annotate project {name} --description TEXT"
                 ));
@@ -80,19 +85,19 @@ type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);
 
 /// The fields of a GDPR processing activity that both output formats show.
 const FIELDS: [Field; 13] = [
-    ("Project", |it| it.project.name.clone()),
-    ("Department", |it| it.department.clone()),
-    ("Purposes", |it| it.purposes.as_deref().unwrap_or(NOT_STATED).to_owned()),
-    ("Legal basis", |it| it.legal_basis.as_deref().unwrap_or(NOT_STATED).to_owned()),
-    ("Systems", |it| lines(&it.systems)),
-    ("Data classes", |it| it.data_classes.join(", ")),
-    ("Policy", |it| lines(&it.policy)),
-    ("Locations and their law", |it| lines(&it.locations)),
-    ("Copies outside", |it| lines(&it.outside_copies)),
-    ("Partner cities", |it| lines(&it.partner_cities)),
-    ("Mail relay", |it| it.mail_relay.clone().unwrap_or_default()),
-    ("Retention", |it| lines(&it.retention)),
-    ("Last test restore", |it| lines(&it.last_test_restores)),
+    ("Project", |record| record.project.name.clone()),
+    ("Department", |record| record.department.clone()),
+    ("Purposes", |record| record.purposes.as_deref().unwrap_or(NOT_STATED).to_owned()),
+    ("Legal basis", |record| record.legal_basis.as_deref().unwrap_or(NOT_STATED).to_owned()),
+    ("Systems", |record| lines(&record.systems)),
+    ("Data classes", |record| record.data_classes.join(", ")),
+    ("Policy", |record| lines(&record.policy)),
+    ("Locations and their law", |record| lines(&record.locations)),
+    ("Copies outside", |record| lines(&record.outside_copies)),
+    ("Partner cities", |record| lines(&record.partner_cities)),
+    ("Mail relay", |record| record.mail_relay.clone().unwrap_or_default()),
+    ("Retention", |record| lines(&record.retention)),
+    ("Last test restore", |record| lines(&record.last_test_restores)),
 ];
 
 fn lines(items: &[String]) -> String {

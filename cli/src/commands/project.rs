@@ -178,7 +178,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::List(label) => {
             let projects = app
-                .all(label.of(v1::ListQuery::default()), |query| client.list_projects(query), |it| &it.name)
+                .all(
+                    label.of(v1::ListQuery::default()),
+                    |query| client.list_projects(query),
+                    |project| &project.name,
+                )
                 .await?;
             app.out.data(&projects, |projects| rows(projects))
         }
@@ -266,43 +270,50 @@ fn rows(projects: &[v1::Project]) -> String {
     let of = |used: u64, quota: u64| format!("{used}/{}", most(quota, |quota| quota.to_string()));
     table(
         ["NAME", "DEPARTMENT", "VMS", "VCPUS", "MEMORY", "ID"],
-        projects.iter().map(|it| {
+        projects.iter().map(|project| {
             [
-                it.name.clone(),
-                it.department.name.clone(),
-                of(it.usage.vms, it.quota.vms),
-                of(it.usage.resources.vcpus, it.quota.vcpus),
-                format!("{} / {}", mib(it.usage.resources.memory_mib), most(it.quota.memory_mib, mib)),
-                it.id.clone(),
+                project.name.clone(),
+                project.department.name.clone(),
+                of(project.usage.vms, project.quota.vms),
+                of(project.usage.resources.vcpus, project.quota.vcpus),
+                format!(
+                    "{} / {}",
+                    mib(project.usage.resources.memory_mib),
+                    most(project.quota.memory_mib, mib)
+                ),
+                project.id.clone(),
             ]
         }),
     )
 }
 
-fn show(it: &v1::Project) -> String {
+fn show(project: &v1::Project) -> String {
     let of = |used: u64, quota: u64| format!("{used} of {}", most(quota, |quota| quota.to_string()));
     let size = |used: u64, quota: u64| format!("{} of {}", mib(used), most(quota, mib));
-    let used = &it.usage.resources;
-    let resources: Vec<String> = it
+    let used = &project.usage.resources;
+    let resources: Vec<String> = project
         .resources
         .iter()
-        .map(|it| format!("{} {}", of(it.used, it.limit), it.kind.replace('_', "-")))
+        .map(|resource| format!("{} {}", of(resource.used, resource.limit), resource.kind.replace('_', "-")))
         .collect();
     let about = [
-        ("name", it.name.clone()),
-        ("id", it.id.clone()),
-        ("department", it.department.name.clone()),
-        ("VMs", of(it.usage.vms, it.quota.vms)),
-        ("vCPUs", of(used.vcpus, it.quota.vcpus)),
-        ("memory", size(used.memory_mib, it.quota.memory_mib)),
-        ("disk", size(used.disk_mib, it.quota.disk_mib)),
-        ("files", format!("{} of that disk space", mib(it.usage.files_mib))),
-        ("images", of(it.usage.images, it.quota.images)),
-        ("keypairs", of(it.usage.keypairs, it.quota.keypairs)),
+        ("name", project.name.clone()),
+        ("id", project.id.clone()),
+        ("department", project.department.name.clone()),
+        ("VMs", of(project.usage.vms, project.quota.vms)),
+        ("vCPUs", of(used.vcpus, project.quota.vcpus)),
+        ("memory", size(used.memory_mib, project.quota.memory_mib)),
+        ("disk", size(used.disk_mib, project.quota.disk_mib)),
+        ("files", format!("{} of that disk space", mib(project.usage.files_mib))),
+        ("images", of(project.usage.images, project.quota.images)),
+        ("keypairs", of(project.usage.keypairs, project.quota.keypairs)),
         ("networks", resources.join(", ")),
-        ("created", it.created_at.to_string()),
+        ("created", project.created_at.to_string()),
     ];
     fields(
-        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+        about
+            .into_iter()
+            .chain(label::row(&project.labels))
+            .chain(super::annotate::rows(project.annotations.as_ref())),
     )
 }

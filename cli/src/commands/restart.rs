@@ -66,7 +66,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     // If `scpctl` runs on the server being restarted, return as soon as the reboot is requested, before the
     // reboot kills this process.
     let ordered = async {
-        while !client.get_operation(&id).await.is_ok_and(|it| it.report.notes.contains(&note)) {
+        while !client.get_operation(&id).await.is_ok_and(|operation| operation.report.notes.contains(&note)) {
             sleep(LOOK / 10).await;
         }
     };

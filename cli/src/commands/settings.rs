@@ -106,18 +106,21 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             client.change_settings(&change).await?
         }
     };
-    app.out.data(&settings, |it| {
+    app.out.data(&settings, |settings| {
         fields([
-            ("evacuation delay", seconds(it.evacuation_delay_s.into())),
-            ("rebuild delay", seconds(it.rebuild_delay_s.into())),
-            ("background rate", format!("{} MiB/s on each server", it.background_mib_s)),
-            ("shutdown timeout", seconds(it.shutdown_timeout_s.into())),
-            ("second factor", if it.requires_second_factor { "required" } else { "optional" }.into()),
-            ("update window", format!("{} h from {:02}:00 UTC", it.update_window_h, it.update_hour)),
-            ("new host names", if it.restricts_hosts { "restricted" } else { "any member" }.into()),
-            ("time zone", it.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
-            ("locale", it.locale.as_deref().unwrap_or("none").into()),
-            maintenance_field(it),
+            ("evacuation delay", seconds(settings.evacuation_delay_s.into())),
+            ("rebuild delay", seconds(settings.rebuild_delay_s.into())),
+            ("background rate", format!("{} MiB/s on each server", settings.background_mib_s)),
+            ("shutdown timeout", seconds(settings.shutdown_timeout_s.into())),
+            ("second factor", if settings.requires_second_factor { "required" } else { "optional" }.into()),
+            (
+                "update window",
+                format!("{} h from {:02}:00 UTC", settings.update_window_h, settings.update_hour),
+            ),
+            ("new host names", if settings.restricts_hosts { "restricted" } else { "any member" }.into()),
+            ("time zone", settings.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
+            ("locale", settings.locale.as_deref().unwrap_or("none").into()),
+            maintenance_field(settings),
         ])
     })
 }
@@ -129,7 +132,7 @@ pub async fn maintenance(command: &Maintenance, app: &App) -> Result<()> {
     });
     let change = SettingsChange { maintenance_s, ..SettingsChange::default() };
     let settings = app.client().await?.change_settings(&change).await?;
-    app.out.data(&settings, |it| fields([maintenance_field(it)]))
+    app.out.data(&settings, |settings| fields([maintenance_field(settings)]))
 }
 
 fn maintenance_field(settings: &CitySettings) -> (&'static str, String) {

@@ -29,11 +29,16 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     terminal::confirm("Stop all services of the city, and power off ALL of its servers?", args.yes)?;
     let shutdown = client.shut_down_city(&v1::ShutdownRequest { deadline_s: Some(args.deadline) }).await?;
-    let row =
-        |it: &v1::NodeShutdown| [it.node.name.clone(), it.error.clone().unwrap_or_else(|| "started".into())];
+    let row = |shutdown: &v1::NodeShutdown| {
+        [shutdown.node.name.clone(), shutdown.error.clone().unwrap_or_else(|| "started".into())]
+    };
     app.out.data(&shutdown, |shutdown| table(["NODE", "SHUTDOWN"], shutdown.nodes.iter().map(row)))?;
-    let failed: Vec<&str> =
-        shutdown.nodes.iter().filter(|it| it.error.is_some()).map(|it| it.node.name.as_str()).collect();
+    let failed: Vec<&str> = shutdown
+        .nodes
+        .iter()
+        .filter(|node| node.error.is_some())
+        .map(|node| node.node.name.as_str())
+        .collect();
     if !failed.is_empty() {
         return Err(CliError::failed(format!("{} did not confirm the shutdown", failed.join(", ")))
             .because(match failed.len() == shutdown.nodes.len() {

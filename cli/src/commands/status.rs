@@ -162,14 +162,14 @@ fn name_of(status: &v1::Status, id: &str) -> String {
 fn brief(nodes: &[v1::NodeBrief]) -> String {
     table(
         ["NAME", "ZONE", "STATE", "ROLE", "VMS", "API ADDRESS"],
-        nodes.iter().map(|it| {
+        nodes.iter().map(|node| {
             [
-                it.name.clone(),
-                it.zone.clone(),
-                node::phase(it.phase).into(),
-                node::role(it.role).into(),
-                it.vms.to_string(),
-                it.api_address.clone(),
+                node.name.clone(),
+                node.zone.clone(),
+                node::phase(node.phase).into(),
+                node::role(node.role).into(),
+                node.vms.to_string(),
+                node.api_address.clone(),
             ]
         }),
     )

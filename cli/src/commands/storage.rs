@@ -82,7 +82,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Add(Add { node, device: None, lvm: None, .. }) => {
             let devices = client.list_devices(node).await?.items;
-            let unused: Vec<v1::Device> = devices.iter().filter(|it| it.in_use.is_none()).cloned().collect();
+            let unused: Vec<v1::Device> =
+                devices.iter().filter(|device| device.in_use.is_none()).cloned().collect();
             if unused.is_empty() {
                 app.out.talk(format!("{node} has no unused disk.{}", others(&devices)));
             }
@@ -213,21 +214,24 @@ fn copies(number: u64) -> String {
 }
 
 fn others(devices: &[v1::Device]) -> String {
-    let others = devices.iter().filter_map(|it| Some(format!("\n  {} {}", it.path, it.in_use.as_ref()?)));
+    let others =
+        devices.iter().filter_map(|device| Some(format!("\n  {} {}", device.path, device.in_use.as_ref()?)));
     others.collect()
 }
 
 fn device_rows(devices: &[v1::Device]) -> String {
     table(
         ["DEVICE", "NAME", "MODEL", "SIZE"],
-        devices.iter().map(|it| [it.path.clone(), it.name.clone(), it.model.clone(), mib(it.size_mib)]),
+        devices.iter().map(|device| {
+            [device.path.clone(), device.name.clone(), device.model.clone(), mib(device.size_mib)]
+        }),
     )
 }
 
 fn state(disk: &v1::Disk) -> String {
     match disk.phase {
         v1::DiskPhase::InUse => {
-            disk.warning.as_ref().map_or("in use".into(), |it| format!("in use, but {it}"))
+            disk.warning.as_ref().map_or("in use".into(), |warning| format!("in use, but {warning}"))
         }
         v1::DiskPhase::Leaving => format!("leaving: {} to move", copies(disk.copies + disk.database_members)),
         v1::DiskPhase::Faulty => format!("faulty: {}", disk.fault.as_deref().unwrap_or("it cannot be used")),

@@ -57,7 +57,7 @@ async fn progress(client: &Client) -> std::result::Result<std::result::Result<()
     let (encryption, behind) =
         (client.get_encryption().await?, client.exposure().await?.servers_with_former_authority);
     let is_up = |node: &&v1::Reference| {
-        encryption.servers.iter().any(|it| it.node.id == node.id && it.unlocked.is_some())
+        encryption.servers.iter().any(|server| server.node.id == node.id && server.unlocked.is_some())
     };
     Ok(match behind.iter().find(is_up) {
         Some(node) => Err(format!("waiting for {} to renew its certificates", node.name)),
@@ -67,8 +67,8 @@ async fn progress(client: &Client) -> std::result::Result<std::result::Result<()
 }
 
 pub async fn exposure(app: &App) -> Result<()> {
-    app.out.data(&app.client().await?.exposure().await?, |it| {
-        let behind = it.servers_with_former_authority.iter();
+    app.out.data(&app.client().await?.exposure().await?, |exposure| {
+        let behind = exposure.servers_with_former_authority.iter();
         let behind = behind.map(|node| {
             format!(
                 "{0} has not confirmed the new CA. It must be up and have free disk space. If it has missed more than three \
@@ -76,7 +76,7 @@ pub async fn exposure(app: &App) -> Result<()> {
                 node.name
             )
         });
-        let steps = it.steps.iter().map(|step| format!("\n- {}\n  {}\n", step.what, step.remedy));
+        let steps = exposure.steps.iter().map(|step| format!("\n- {}\n  {}\n", step.what, step.remedy));
         behind
             .chain(["After a theft, people must change or assess the following:\n".to_owned()])
             .chain(steps)
@@ -113,7 +113,7 @@ pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
     let Some(client) = socket.and_then(|socket| Client::unix(socket).ok()) else { return Ok(known) };
     let client =
         client.with_consistency(v1::Consistency::Stale).with_deadline(std::time::Duration::from_secs(2));
-    let Some(live) = client.authority().await.ok().filter(|it| it.replaced_at.is_some()) else {
+    let Some(live) = client.authority().await.ok().filter(|authority| authority.replaced_at.is_some()) else {
         return Ok(known);
     };
     trust(app, &live.certificates)?;

@@ -81,8 +81,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         },
         Command::List { api, filter } => list(*api, filter, app).await,
         Command::Label(order) => {
-            let show = |it: &v1::ApiToken| {
-                fields([("name", it.name.clone())].into_iter().chain(label::row(&it.labels)))
+            let show = |token: &v1::ApiToken| {
+                fields([("name", token.name.clone())].into_iter().chain(label::row(&token.labels)))
             };
             label::set(app, "api-tokens", None, order, show).await
         }
@@ -129,7 +129,7 @@ async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
 async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     let client = app.client().await?;
     let api = app
-        .all(filter.of(v1::ListQuery::default()), |query| client.list_api_tokens(query), |it| &it.name)
+        .all(filter.of(v1::ListQuery::default()), |query| client.list_api_tokens(query), |token| &token.name)
         .await;
     let api = unless(Exit::NotFound, api)?;
     if only_api || filter.selector.is_some() {
@@ -152,15 +152,15 @@ fn unless<T>(exit: Exit, found: Result<Vec<T>>) -> Result<Vec<T>> {
 
 fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
     let time =
-        |time: Option<v1::Time>, otherwise: &str| time.map_or(otherwise.to_owned(), |it| it.to_string());
-    let api_rows = api.iter().map(|it| {
-        let (expires, used) = (time(it.expires_at, "never"), time(it.used_at, "never"));
-        let may = if it.suspended { "nothing: suspended".to_owned() } else { rights(it) };
-        [it.name.clone(), it.user.name.clone(), may, it.created_at.to_string(), expires, used]
+        |time: Option<v1::Time>, otherwise: &str| time.map_or(otherwise.to_owned(), |time| time.to_string());
+    let api_rows = api.iter().map(|token| {
+        let (expires, used) = (time(token.expires_at, "never"), time(token.used_at, "never"));
+        let may = if token.suspended { "nothing: suspended".to_owned() } else { rights(token) };
+        [token.name.clone(), token.user.name.clone(), may, token.created_at.to_string(), expires, used]
     });
-    let join_rows = join.iter().map(|it| {
-        let used_by = it.used_by.clone().unwrap_or_default();
-        [it.id.clone(), it.expires_at.to_string(), used_by, time(it.used_at, "")]
+    let join_rows = join.iter().map(|token| {
+        let used_by = token.used_by.clone().unwrap_or_default();
+        [token.id.clone(), token.expires_at.to_string(), used_by, time(token.used_at, "")]
     });
     let api_table = table(["API TOKEN", "OWNER", "MAY", "CREATED", "EXPIRES", "LAST USED"], api_rows);
     let join_table = table(["JOIN TOKEN", "EXPIRES", "USED BY", "USED AT"], join_rows);

@@ -41,7 +41,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Secret => {
             let offer = client.offer_totp(&own_name(app).await?).await?;
-            app.out.data(&offer, |it| fields([("secret", it.secret.clone()), ("uri", it.uri.clone())]))?;
+            app.out.data(&offer, |offer| {
+                fields([("secret", offer.secret.clone()), ("uri", offer.uri.clone())])
+            })?;
             app.out.talk("Enter the secret in your authenticator, then run: scpctl user totp enable");
         }
         Command::Enable { secret_file, password_file, code } => {

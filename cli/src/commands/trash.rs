@@ -132,7 +132,7 @@ async fn project(app: &App) -> Result<String> {
 /// Lists the entries, newest last.
 async fn list(app: &App, query: v1::ListQuery) -> Result<Vec<TrashEntry>> {
     let client = app.client().await?;
-    let mut entries = app.all(query, |query| client.list_trash(query), |it| &it.name).await?;
+    let mut entries = app.all(query, |query| client.list_trash(query), |entry| &entry.name).await?;
     entries.sort_by_key(|entry| entry.deleted_at);
     Ok(entries)
 }
@@ -170,7 +170,8 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
             let mut vm = client.get_vm(id, None).await?;
             let forwarded = vm.forwards.iter().map(|forward| &forward.address);
             warn_of_addresses(vm.addresses.iter().chain(&vm.floating_ip).chain(forwarded).collect());
-            for lost in entry.volumes.iter().filter(|it| vm.volumes.iter().all(|now| now.id != it.id)) {
+            for lost in entry.volumes.iter().filter(|volume| vm.volumes.iter().all(|now| now.id != volume.id))
+            {
                 app.out.talk(format!("warning: its former volume {} is deleted or in other use.", lost.name));
             }
             if app.global.wait {
@@ -253,9 +254,11 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
 fn named(entries: &[TrashEntry]) -> String {
     const NAMED_MAX: usize = 5;
     match entries.len() {
-        ..=NAMED_MAX => {
-            entries.iter().map(|it| format!("{} {}", it.kind, it.name)).collect::<Vec<_>>().join(", ")
-        }
+        ..=NAMED_MAX => entries
+            .iter()
+            .map(|entry| format!("{} {}", entry.kind, entry.name))
+            .collect::<Vec<_>>()
+            .join(", "),
         many => count(many, "item"),
     }
 }
@@ -263,15 +266,15 @@ fn named(entries: &[TrashEntry]) -> String {
 fn rows(entries: &[TrashEntry]) -> String {
     table(
         ["NAME", "KIND", "SIZE", "DELETED", "EXPIRES", "PROJECT", "ID"],
-        entries.iter().map(|it| {
+        entries.iter().map(|entry| {
             [
-                it.name.clone(),
-                it.kind.clone(),
-                mib(it.size_mib),
-                it.deleted_at.to_string(),
-                it.expires_at.to_string(),
-                it.project.name.clone(),
-                it.id.clone(),
+                entry.name.clone(),
+                entry.kind.clone(),
+                mib(entry.size_mib),
+                entry.deleted_at.to_string(),
+                entry.expires_at.to_string(),
+                entry.project.name.clone(),
+                entry.id.clone(),
             ]
         }),
     )

@@ -57,8 +57,11 @@ async fn show_interruptions(app: &App, client: &Client) -> Result<()> {
     let mut stops = String::new();
     for node in nodes {
         let preview = client.preview_drain(&node.id, v1::Departure::Restart).await?;
-        for it in &preview.restarted {
-            app.out.talk(format!("VM {} restarts, because it cannot move live: {}.", it.vm.name, it.why));
+        for restarted in &preview.restarted {
+            app.out.talk(format!(
+                "VM {} restarts, because it cannot move live: {}.",
+                restarted.vm.name, restarted.why
+            ));
         }
         stops += &impact::stops(&format!("if {} reboots", node.name), &preview);
         affected.extend(preview.affected);

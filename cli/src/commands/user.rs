@@ -190,7 +190,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::List(label) => {
             let client = app.client().await?;
             let users = app
-                .all(label.of(v1::ListQuery::default()), |query| client.list_users(query), |it| &it.name)
+                .all(label.of(v1::ListQuery::default()), |query| client.list_users(query), |user| &user.name)
                 .await?;
             app.out.data(&users, |users| rows(users))
         }
@@ -351,9 +351,15 @@ fn city_roles(user: &v1::User) -> String {
 fn rows(users: &[v1::User]) -> String {
     table(
         ["NAME", "CITY ROLES", "PROJECTS", "ENABLED", "ID"],
-        users.iter().map(|it| {
-            let enabled = if it.enabled { "yes" } else { "no" };
-            [it.name.clone(), city_roles(it), it.grants.len().to_string(), enabled.into(), it.id.clone()]
+        users.iter().map(|user| {
+            let enabled = if user.enabled { "yes" } else { "no" };
+            [
+                user.name.clone(),
+                city_roles(user),
+                user.grants.len().to_string(),
+                enabled.into(),
+                user.id.clone(),
+            ]
         }),
     )
 }
@@ -370,25 +376,28 @@ async fn tell(app: &App, user: &v1::User) -> Result<()> {
     app.out.data(user, |user| show(user, &projects))
 }
 
-fn show(it: &v1::User, projects: &[v1::Project]) -> String {
-    let name = |id: &String| projects.iter().find(|it| it.id == *id).map_or(id, |it| &it.name).clone();
-    let grants = it
+fn show(user: &v1::User, projects: &[v1::Project]) -> String {
+    let name = |id: &String| {
+        projects.iter().find(|project| project.id == *id).map_or(id, |project| &project.name).clone()
+    };
+    let grants = user
         .grants
         .iter()
         .map(|grant| format!("{} in {}", project_role_name(grant.role), name(&grant.project)));
     let about = [
-        ("name", it.name.clone()),
-        ("id", it.id.clone()),
-        ("city roles", city_roles(it)),
+        ("name", user.name.clone()),
+        ("id", user.id.clone()),
+        ("city roles", city_roles(user)),
         ("grants", grants.collect::<Vec<_>>().join("\n")),
-        ("enabled", if it.enabled { "yes" } else { "no" }.into()),
-        ("totp", if it.has_totp { "yes" } else { "no" }.into()),
-        ("created", it.created_at.to_string()),
+        ("enabled", if user.enabled { "yes" } else { "no" }.into()),
+        ("totp", if user.has_totp { "yes" } else { "no" }.into()),
+        ("created", user.created_at.to_string()),
     ];
-    let directory = it.directory.clone().unwrap_or_default();
-    let person = [("full name", it.full_name.clone()), ("email", it.email.clone()), ("directory", directory)];
+    let directory = user.directory.clone().unwrap_or_default();
+    let person =
+        [("full name", user.full_name.clone()), ("email", user.email.clone()), ("directory", directory)];
     let about = about.into_iter().chain(person.into_iter().filter(|(_, value)| !value.is_empty()));
-    fields(about.chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())))
+    fields(about.chain(label::row(&user.labels)).chain(super::annotate::rows(user.annotations.as_ref())))
 }
 
 #[cfg(test)]

@@ -207,7 +207,7 @@ async fn list(app: &App, all_projects: bool, phase: Option<&str>, label: &label:
     let client = app.client().await?;
     let query =
         v1::ListQuery { phase: phase.map(str::to_lowercase), ..label.of(app.list_query(all_projects)) };
-    let vms = app.all(query, |query| client.list_vms(query), |it| &it.name).await?;
+    let vms = app.all(query, |query| client.list_vms(query), |vm| &vm.name).await?;
     if vms.is_empty() && phase.is_none() && label.selector.is_none() {
         app.out.talk("No VMs. Create one: scpctl vm create NAME --image IMAGE --keypair KEYPAIR");
     }
@@ -329,15 +329,15 @@ pub fn rows(vms: &[v1::Vm]) -> String {
 }
 
 /// Formats a size as `1 vCPU, 2 GiB memory, 10 GiB disk`.
-pub fn size(it: &v1::Resources) -> String {
-    let vcpus = count(usize::try_from(it.vcpus).unwrap_or(usize::MAX), "vCPU");
-    format!("{vcpus}, {} memory, {} disk", mib(it.memory_mib), mib(it.disk_mib))
+pub fn size(resources: &v1::Resources) -> String {
+    let vcpus = count(usize::try_from(resources.vcpus).unwrap_or(usize::MAX), "vCPU");
+    format!("{vcpus}, {} memory, {} disk", mib(resources.memory_mib), mib(resources.disk_mib))
 }
 
 pub fn show(vm: &v1::Vm) -> String {
     let node = vm.node.as_ref().map(|node| format!("{} ({})", node.name, node.id));
     let until = vm.resources_until_start.as_ref();
-    let until = until.map(|it| format!(" from its next start on; until then {}", size(it)));
+    let until = until.map(|resources| format!(" from its next start on; until then {}", size(resources)));
     let flavor = format!("{} ({}){}", vm.flavor, size(&vm.resources), until.unwrap_or_default());
     let restart = match vm.restart {
         v1::RestartPolicy::Always => "always",
@@ -364,7 +364,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("floating IP", vm.floating_ip.clone().unwrap_or_default()),
         ("addresses", vm.addresses.join(", ")),
         ("mac", vm.mac.clone()),
-        ("volumes", vm.volumes.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")),
+        ("volumes", vm.volumes.iter().map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(", ")),
         ("zone", vm.zone.clone().unwrap_or_default()),
         ("anti-affinity", vm.anti_affinity.clone().unwrap_or_default()),
         ("restart", restart.into()),
@@ -387,8 +387,12 @@ pub fn show(vm: &v1::Vm) -> String {
 
 /// The forwarded ports of shared floating IPs at which the VM is reached.
 fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
-    let told = |it: &v1::VmForward| {
-        format!("{} {}", it.address, super::resource::floating_ip::forward(&it.port, it.to, ""))
+    let told = |forward: &v1::VmForward| {
+        format!(
+            "{} {}",
+            forward.address,
+            super::resource::floating_ip::forward(&forward.port, forward.to, "")
+        )
     };
     let told: Vec<String> = vm.forwards.iter().map(told).collect();
     (!told.is_empty()).then(|| ("forwarded ports", told.join(", ")))

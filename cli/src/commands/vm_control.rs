@@ -115,10 +115,11 @@ async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Res
 pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let resize = vm.resized_from.as_ref().map(|flavor| ("resized from", format!("{flavor}, not confirmed")));
     let affinity = vm.affinity.clone().map(|group| ("affinity", group));
-    let migration = vm.migration.as_deref().map(|it| ("live migration", super::vm_migrate::describe(it)));
-    let timeout = vm
-        .shutdown_timeout_s
-        .map(|it| ("shutdown", format!("within {}", crate::output::duration_ms(1000 * u64::from(it)))));
+    let migration =
+        vm.migration.as_deref().map(|migration| ("live migration", super::vm_migrate::describe(migration)));
+    let timeout = vm.shutdown_timeout_s.map(|seconds| {
+        ("shutdown", format!("within {}", crate::output::duration_ms(1000 * u64::from(seconds))))
+    });
     timeout
         .into_iter()
         .chain(affinity)

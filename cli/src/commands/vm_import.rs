@@ -94,7 +94,8 @@ impl Observer for Out {
 pub async fn run(order: &Import, app: &App) -> Result<()> {
     let package = Package::open(&order.file)?;
     let machine = machine(order, &package)?;
-    let media = machine.disks.iter().map(|disk| disk.file.as_ref().map(|it| package.medium(it)).transpose());
+    let media =
+        machine.disks.iter().map(|disk| disk.file.as_ref().map(|file| package.medium(file)).transpose());
     let media: Vec<Option<Medium>> = media.collect::<std::result::Result<_, _>>()?;
     let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
     let cd = cd.map(|file| package.medium(file)).transpose()?;
@@ -325,7 +326,8 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
     let (client, place) = (app.client().await?, fingerprint(medium)?);
     // Prefer the file's digest for the image's source label, because it also matches a copy of the file at
     // another path. The web console computes the same label.
-    let content = medium.digest(digests).map(|it| HEXLOWER.encode(&Sha256::digest(it.to_string())[..16]));
+    let content =
+        medium.digest(digests).map(|digest| HEXLOWER.encode(&Sha256::digest(digest.to_string())[..16]));
     let source = content.unwrap_or_else(|| place.clone());
     if let Some(earlier) = found(client.get_image(name, app.project().as_deref()).await)? {
         if earlier.labels.get(IMPORT_SOURCE_LABEL).is_some_and(|label| [&source, &place].contains(&label)) {

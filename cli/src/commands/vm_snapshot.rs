@@ -83,8 +83,13 @@ pub async fn list(vm: &str, app: &App) -> Result<()> {
         app.out.talk(format!("No snapshots. Take one: scpctl vm snapshot {vm} NAME"));
     }
     app.out.data(&snapshots, |snapshots| {
-        let row = |it: &VmSnapshot| {
-            [it.name.clone(), it.taken_at.to_string(), consistency(it.consistency).to_owned(), images(it)]
+        let row = |snapshot: &VmSnapshot| {
+            [
+                snapshot.name.clone(),
+                snapshot.taken_at.to_string(),
+                consistency(snapshot.consistency).to_owned(),
+                images(snapshot),
+            ]
         };
         table(["NAME", "TAKEN", "CONSISTENCY", "IMAGES"], snapshots.iter().map(row))
     })

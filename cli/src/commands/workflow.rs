@@ -66,7 +66,7 @@ fn is_export(request: &Request) -> bool {
 
 /// Stores the input of a job, and returns its id.
 pub async fn upload(path: &Path, project: Option<String>, app: &App) -> Result<String> {
-    let bar = progress(app.out, path.metadata().map_or(0, |it| it.len()));
+    let bar = progress(app.out, path.metadata().map_or(0, |metadata| metadata.len()));
     let moved = bar.clone();
     let show = move |sent, total| {
         moved.set_position(sent);
@@ -79,7 +79,7 @@ pub async fn upload(path: &Path, project: Option<String>, app: &App) -> Result<S
 
 /// Streams a tar archive to a server, which unpacks it into the share.
 pub async fn fill_share(share: &str, archive: &Path, app: &App) -> Result<()> {
-    let bar = progress(app.out, archive.metadata().map_or(0, |it| it.len()));
+    let bar = progress(app.out, archive.metadata().map_or(0, |metadata| metadata.len()));
     let moved = bar.clone();
     let filled =
         app.client().await?.import_share_files(share, archive, move |sent, _| moved.set_position(sent)).await;
@@ -93,7 +93,11 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
     // Run the workflow locally if its input is a `pg_dump` directory, which cannot be uploaded, or an empty
     // file, for which the local steps give a clearer error.
     let size = |file: &mut String| {
-        files::path_of(file).metadata().ok().filter(|it| it.is_file() && it.len() > 0).map(|it| it.len())
+        files::path_of(file)
+            .metadata()
+            .ok()
+            .filter(|metadata| metadata.is_file() && metadata.len() > 0)
+            .map(|metadata| metadata.len())
     };
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
     // With `--stale`, run an export locally, because only that works without a quorum.
@@ -102,7 +106,7 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
     };
     if request.files().into_iter().any(|file| needs_postgres_17(&files::path_of(file))) {
         let runtimes = app.client().await?.app_settings().await?.runtimes;
-        if !runtimes.iter().any(|it| it.name == "postgres17" && !it.nodes.is_empty()) {
+        if !runtimes.iter().any(|runtime| runtime.name == "postgres17" && !runtime.nodes.is_empty()) {
             return Ok(false);
         }
     }

@@ -38,7 +38,7 @@ fn subcommand(text: &str) -> Option<String> {
 fn named_in(text: &str) -> Vec<String> {
     let commands = commands_in(text).map(|(_, rest)| rest);
     commands
-        .filter(|rest| !rest.split([';', '&', '|']).take(1).any(|it| it.contains("--help")))
+        .filter(|rest| !rest.split([';', '&', '|']).take(1).any(|command| command.contains("--help")))
         .filter_map(subcommand)
         .collect()
 }
@@ -47,7 +47,7 @@ fn named_in(text: &str) -> Vec<String> {
 /// comments are ignored.
 fn run_by_table(text: &str) -> Vec<String> {
     let is_expectation =
-        |line: &str| ["#", "out ", "err ", "not "].iter().any(|it| line.trim_start().starts_with(it));
+        |line: &str| ["#", "out ", "err ", "not "].iter().any(|prefix| line.trim_start().starts_with(prefix));
     let run = |line: &str| {
         // The tests' shell helper `shows TEXT ARGS…` runs `scpctl ARGS…`.
         let shown = line.split("shows ").skip(1).filter_map(|rest| {

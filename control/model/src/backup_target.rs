@@ -139,8 +139,9 @@ impl BackupTarget {
 
     /// Whether the node reaches the target. A full target counts: it can still be read and pruned.
     pub fn is_reached_by(&self, node: NodeId) -> bool {
-        let is_usable =
-            |it: &TargetReach| it.fault.as_ref().is_none_or(|it| it.kind == TargetFaultKind::Full);
+        let is_usable = |reach: &TargetReach| {
+            reach.fault.as_ref().is_none_or(|fault| fault.kind == TargetFaultKind::Full)
+        };
         self.reach.get(&node).is_some_and(is_usable)
     }
 }
@@ -216,11 +217,11 @@ impl CityLineage {
     /// arrival at the target. An ancestor's limit also applies to earlier and unknown cities, because an
     /// intruder can put any city's id into a backup.
     pub fn trusted_until(&self, city: CityId) -> Option<Timestamp> {
-        let first = self.ancestors.iter().position(|it| it.city == city).unwrap_or(0);
-        self.ancestors.iter().skip(first).filter_map(|it| it.trusted_until).min()
+        let first = self.ancestors.iter().position(|ancestor| ancestor.city == city).unwrap_or(0);
+        self.ancestors.iter().skip(first).filter_map(|ancestor| ancestor.trusted_until).min()
     }
 
     pub fn ancestor(&self, city: CityId) -> Option<&AncestorCity> {
-        self.ancestors.iter().find(|it| it.city == city)
+        self.ancestors.iter().find(|ancestor| ancestor.city == city)
     }
 }

@@ -340,7 +340,7 @@ impl Database {
 
     /// The time span of the backups made with the database's current version.
     pub fn period(&self) -> Period {
-        let since = self.former_versions.last().map(|it| it.until.plus_ms(1)).unwrap_or_default();
+        let since = self.former_versions.last().map(|former| former.until.plus_ms(1)).unwrap_or_default();
         Period { since: since.max(self.restored_at), until: None }
     }
 
@@ -356,10 +356,10 @@ impl Database {
     /// last.
     pub fn periods(&self) -> Vec<(&str, Period)> {
         let mut since = Timestamp::default();
-        let former = self.former_versions.iter().map(|it| {
-            let since = std::mem::replace(&mut since, it.until.plus_ms(1));
-            let since = if self.restored_at <= it.until { since.max(self.restored_at) } else { since };
-            (it.version.as_str(), Period { since, until: Some(it.until) })
+        let former = self.former_versions.iter().map(|former| {
+            let since = std::mem::replace(&mut since, former.until.plus_ms(1));
+            let since = if self.restored_at <= former.until { since.max(self.restored_at) } else { since };
+            (former.version.as_str(), Period { since, until: Some(former.until) })
         });
         former.chain([(self.recipe().version, self.period())]).collect()
     }
@@ -405,12 +405,14 @@ pub struct DatabaseStatus {
 impl DatabaseStatus {
     /// The upgrade that has neither succeeded nor failed yet.
     pub fn upgrade_in_progress(&self) -> Option<&Upgrade> {
-        self.upgrade.as_deref().filter(|it| it.phase.can_fail() || it.phase == UpgradePhase::Resyncing)
+        self.upgrade
+            .as_deref()
+            .filter(|upgrade| upgrade.phase.can_fail() || upgrade.phase == UpgradePhase::Resyncing)
     }
 
     /// Whether the primary is stopped while an upgrade converts its data to the new major version.
     pub fn is_converting(&self) -> bool {
-        self.upgrade.as_ref().is_some_and(|it| it.phase == UpgradePhase::Converting)
+        self.upgrade.as_ref().is_some_and(|upgrade| upgrade.phase == UpgradePhase::Converting)
     }
 
     /// Whether the primary has tables that no replica has, so that a switchover would empty them.

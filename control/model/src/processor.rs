@@ -113,11 +113,13 @@ impl Processor {
     /// all servers have the same one, as in release 0.3.
     pub fn common<'a>(&self, others: impl Iterator<Item = &'a Self>) -> GuestCpu {
         let others: Vec<&Self> = others.filter(|other| other.is_emulated == self.is_emulated).collect();
-        let machine = self.machine.map(|own| others.iter().filter_map(|it| it.machine).fold(own, Ord::min));
+        let machine =
+            self.machine.map(|own| others.iter().filter_map(|other| other.machine).fold(own, Ord::min));
         if machine.is_none() && (self.is_emulated || others.iter().all(|other| other.host() == self.host())) {
             return self.host();
         }
-        let is_usable = |name: &&str| others.iter().chain([&self]).all(|it| it.usable_models.contains(*name));
+        let is_usable =
+            |name: &&str| others.iter().chain([&self]).all(|other| other.usable_models.contains(*name));
         let Some(name) = MODELS.into_iter().find(is_usable) else { return self.host() };
         let is_common = |feature: &&String| others.iter().all(|other| other.features.contains(*feature));
         let (name, features) = (name.into(), self.features.iter().filter(is_common).cloned().collect());

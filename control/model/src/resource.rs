@@ -190,7 +190,8 @@ impl Spec {
                 .collect(),
             Self::App(app) => {
                 let groups = app.groups.iter().flatten().map(key(Kind::SecurityGroup));
-                let databases = app.template.databases.values().map(|it| key(Kind::Database)(&it.database));
+                let databases =
+                    app.template.databases.values().map(|binding| key(Kind::Database)(&binding.database));
                 let shares = app.template.shares().map(|share| key(Kind::Volume)(&share));
                 app.network
                     .iter()

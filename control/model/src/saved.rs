@@ -164,7 +164,7 @@ impl SavedRecord {
                 it.networks.iter().map(|id| resource(Kind::Network, *id)).collect()
             }
             SavedSpec::Resource(Spec::FloatingIp(it)) => {
-                let ports = it.forwards.iter().map(|it| it.port).chain(it.port);
+                let ports = it.forwards.iter().map(|forward| forward.port).chain(it.port);
                 ports.map(|id| resource(Kind::Port, id)).collect()
             }
             _ => Vec::new(),
@@ -176,14 +176,18 @@ impl SavedSettings {
     /// Reduces the settings to the project, the `seeds`, and the objects that they depend on. A project as a
     /// seed depends on everything. Dependencies are followed only from objects that `follows` accepts.
     pub fn around(mut self, seeds: &[Subject], follows: impl Fn(&SavedRecord) -> bool) -> Self {
-        if seeds.iter().any(|it| matches!(it, Subject::Project(_))) {
+        if seeds.iter().any(|seed| matches!(seed, Subject::Project(_))) {
             return self;
         }
-        let mut needs: BTreeMap<Subject, Vec<Subject>> =
-            self.objects.iter().filter(|it| follows(it)).map(|it| (it.subject, it.needs())).collect();
+        let mut needs: BTreeMap<Subject, Vec<Subject>> = self
+            .objects
+            .iter()
+            .filter(|object| follows(object))
+            .map(|object| (object.subject, object.needs()))
+            .collect();
         for record in &self.objects {
             for served in record.serves() {
-                needs.entry(served).and_modify(|it| it.push(record.subject));
+                needs.entry(served).and_modify(|subjects| subjects.push(record.subject));
             }
         }
         let (mut found, mut next) = (BTreeSet::new(), seeds.to_vec());
@@ -191,7 +195,9 @@ impl SavedSettings {
             found.insert(subject);
             next.extend(needs.remove(&subject).unwrap_or_default());
         }
-        self.objects.retain(|it| found.contains(&it.subject) || matches!(it.subject, Subject::Project(_)));
+        self.objects.retain(|object| {
+            found.contains(&object.subject) || matches!(object.subject, Subject::Project(_))
+        });
         self
     }
 }

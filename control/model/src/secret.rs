@@ -127,7 +127,7 @@ impl<T: HasSecrets> HasSecrets for Option<T> {
     }
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
-        self.iter_mut().for_each(|it| it.replace_secrets(replace));
+        self.iter_mut().for_each(|item| item.replace_secrets(replace));
     }
 }
 
@@ -173,7 +173,7 @@ impl HasSecrets for Template {
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
         let passwords = self.databases.values_mut().map(|binding| &mut binding.password);
-        self.env.values_mut().chain(passwords).for_each(|it| it.replace_secrets(replace));
+        self.env.values_mut().chain(passwords).for_each(|secret| secret.replace_secrets(replace));
         self.databases.values_mut().for_each(|binding| binding.logins.replace_secrets(replace));
     }
 }
@@ -215,7 +215,9 @@ impl HasSecrets for Spec {
                 app.template.replace_secrets(replace);
                 app.logins.replace_secrets(replace);
             }
-            Self::Certificate(it) => it.issued.iter_mut().for_each(|it| it.key.replace_secrets(replace)),
+            Self::Certificate(it) => {
+                it.issued.iter_mut().for_each(|issued| issued.key.replace_secrets(replace))
+            }
             Self::AppSettings(it) => {
                 it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
                 it.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));

@@ -74,7 +74,7 @@ pub fn check_host(host: &str) -> Result<(), String> {
 /// Checks that `path` is empty, or consists of complete URL path segments.
 pub fn check_url_path(path: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
-    let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.chars().all(is_plain);
+    let is_segment = |segment: &str| !matches!(segment, "" | "." | "..") && segment.chars().all(is_plain);
     let segments = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
     match path.is_empty() || segments && path.len() <= 200 {
         true => Ok(()),

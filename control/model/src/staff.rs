@@ -48,7 +48,7 @@ impl AccessRule {
     /// Whether the client's address is allowed. An unknown address matches no network.
     pub fn admits_address(&self, address: Option<IpAddr>) -> bool {
         self.networks.is_empty()
-            || address.is_some_and(|address| self.networks.iter().any(|it| it.contains(address)))
+            || address.is_some_and(|address| self.networks.iter().any(|network| network.contains(address)))
     }
 }
 

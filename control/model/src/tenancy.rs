@@ -59,7 +59,7 @@ impl City {
     /// Cross-certificates, in PEM, that link the current CA to the most recent former CAs.
     pub fn cross_certificates(&self) -> String {
         let recent = self.former_authorities.iter().take(Self::CROSS_CERTIFICATES_MAX);
-        recent.map(|it| it.cross_certificate.as_str()).collect()
+        recent.map(|authority| authority.cross_certificate.as_str()).collect()
     }
 
     /// Whether certificates of this CA (PEM) must be renewed because the city has replaced its CA.
@@ -249,7 +249,8 @@ impl SecondFactor {
 
     /// How long the user must still wait after wrong TOTP codes before another code is checked, in milliseconds.
     pub fn delay_ms(&self, now: Timestamp) -> u64 {
-        let delay = self.wrong_codes.checked_sub(Self::DELAYED_FROM).map_or(0, |it| Self::DELAY.pause_ms(it));
+        let delay =
+            self.wrong_codes.checked_sub(Self::DELAYED_FROM).map_or(0, |excess| Self::DELAY.pause_ms(excess));
         delay.saturating_sub(now.since_ms(self.last_wrong_at))
     }
 

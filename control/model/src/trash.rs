@@ -106,7 +106,7 @@ impl Resource {
     }
 
     pub fn is_purged(&self) -> bool {
-        self.trashed.as_ref().is_some_and(|it| it.is_purged)
+        self.trashed.as_ref().is_some_and(|trashed| trashed.is_purged)
     }
 
     pub fn deleted_vm(&self) -> Option<&DeletedVm> {

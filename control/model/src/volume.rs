@@ -204,12 +204,14 @@ impl Default for VolumeStatus {
 impl VolumeStatus {
     /// Finds a snapshot by its own id, or by that of its image.
     pub fn snapshot(&self, id: ImageId) -> Option<&VolumeSnapshot> {
-        self.snapshots.iter().find(|it| it.id == id || it.image() == Some(id))
+        self.snapshots.iter().find(|snapshot| snapshot.id == id || snapshot.image() == Some(id))
     }
 
     /// Whether the node's replica has a user's snapshot that no other replica has.
     pub fn has_only_snapshot(&self, node: NodeId) -> bool {
-        self.snapshots.iter().any(|it| it.image().is_some() && it.holders.iter().eq([&node]))
+        self.snapshots
+            .iter()
+            .any(|snapshot| snapshot.image().is_some() && snapshot.holders.iter().eq([&node]))
     }
 
     /// Whether the volume was written to and no server has a replica.

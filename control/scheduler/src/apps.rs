@@ -75,7 +75,7 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
         Some(Command::StepApp(Box::new(StepApp { app: app.resource.id, basis: app.status.revision, step })))
     });
     let overdue = round.state.apps().filter_map(|app| {
-        let (task, waiting) = app.status.tasks.iter().find(|(_, it)| it.phase == TaskPhase::Pending)?;
+        let (task, waiting) = app.status.tasks.iter().find(|(_, task)| task.phase == TaskPhase::Pending)?;
         let cancel = Command::CancelTask(CancelTask { app: app.resource.id, task: *task });
         (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
             .then_some(cancel)
@@ -141,7 +141,7 @@ impl<'a> NewInstance<'a> {
 
     /// Number of web instances of the same release on the node.
     fn mates_on(self, node: NodeId) -> usize {
-        self.app.status.web_of(self.release).filter(|(_, it)| it.node == node).count()
+        self.app.status.web_of(self.release).filter(|(_, instance)| instance.node == node).count()
     }
 }
 
@@ -165,7 +165,7 @@ impl<'a> Placeable<'a> for NewInstance<'a> {
 
     fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Self::Rank {
         let (status, node) = (self.app.status, slot.node.id);
-        let zones = status.web_of(self.release).filter_map(|(_, it)| board.slot(it.node));
+        let zones = status.web_of(self.release).filter_map(|(_, instance)| board.slot(instance.node));
         let zone_mates = zones.filter(|other| other.zone == slot.zone).count();
         let has_failed = status.failures.as_ref().is_some_and(|failures| failures.node == node);
         (has_failed, self.mates_on(node), zone_mates, Reverse(slot.free.memory_mib), node)
@@ -212,7 +212,7 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn serving(&self, instances: &[Placed<'a>]) -> usize {
-        instances.iter().filter(|(_, it)| self.is_serving(it)).count()
+        instances.iter().filter(|(_, instance)| self.is_serving(instance)).count()
     }
 
     fn abandon(&self) -> Option<AppStep> {
@@ -279,7 +279,11 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn has_data(&self, release: u64) -> bool {
-        self.app.status.releases.get(&release).is_some_and(|it| self.round.state.awaited_data(it).is_none())
+        self.app
+            .status
+            .releases
+            .get(&release)
+            .is_some_and(|release| self.round.state.awaited_data(release).is_none())
             && !self.round.state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
     }
 
@@ -292,7 +296,7 @@ impl<'a> Plan<'_, 'a> {
 
     /// A web instance with the lowest index that is free.
     fn next_web(&self, release: u64) -> Job {
-        let is_free = |job: &Job| self.app.status.web_of(release).all(|(_, it)| it.job != *job);
+        let is_free = |job: &Job| self.app.status.web_of(release).all(|(_, instance)| instance.job != *job);
         (0..u8::MAX).map(Job::Web).find(is_free).unwrap_or(Job::Web(u8::MAX))
     }
 
@@ -316,10 +320,11 @@ impl<'a> Plan<'_, 'a> {
             return None;
         }
         let lasting = |load: Load, for_ms: u64| {
-            let has_it = |it: &Instance| {
-                it.run == InstanceRun::Healthy(load) && self.age_ms(it.since.max(status.scaled_at)) >= for_ms
+            let has_it = |instance: &Instance| {
+                instance.run == InstanceRun::Healthy(load)
+                    && self.age_ms(instance.since.max(status.scaled_at)) >= for_ms
             };
-            web.iter().filter(|(_, it)| has_it(it)).count()
+            web.iter().filter(|(_, instance)| has_it(instance)).count()
         };
         let is_complete = web.len() == usize::from(status.wanted);
         match () {
@@ -343,7 +348,7 @@ impl<'a> Plan<'_, 'a> {
             let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);
             let (zone, fields) = split_zone(&job.schedule);
             let zone =
-                zone.map_or(Some(Offsets::default()), |it| self.round.view.time_zones.get(it).copied())?;
+                zone.map_or(Some(Offsets::default()), |zone| self.round.view.time_zones.get(zone).copied())?;
             let due = fields.parse::<Schedule>().ok()?.last_due_in(zone, after, now)?;
             Some(AppStep::RunCron { job: name.clone(), due })
         })

@@ -104,7 +104,8 @@ fn next_step_in_trash<'a>(
     };
     let mut is_turn_taken = false;
     for (id, status) in trashed.iter().filter(|(_, status)| !status.is_dormant) {
-        let is_steady = status.members.values().all(|it| round.view.now.since_ms(it.since) >= AWAKE_MS_MIN);
+        let is_steady =
+            status.members.values().all(|member| round.view.now.since_ms(member.since) >= AWAKE_MS_MIN);
         let is_done = || is_steady && !is_unsettled(*id, status, round);
         let step = next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
         if step.is_some() {
@@ -113,7 +114,7 @@ fn next_step_in_trash<'a>(
         // A running database delays the dormant ones for `TURN_MS`, unless its primary is failing: each
         // failover resets `since`, so it would delay them forever.
         is_turn_taken |= round.view.now.since_ms(status.since) < TURN_MS
-            && !status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Failing));
+            && !status.primary.is_some_and(|primary| has_phase(status, primary, MemberPhase::Failing));
     }
     let (id, status) = trashed.iter().find(|(id, status)| {
         // Checked last, because placing a member reserves its capacity on the board.
@@ -137,7 +138,8 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
     };
     let is_misplaced =
         |node: NodeId| round.is_misplaced(Unit::Member(id), node) || leaves_disk(round, status, node);
-    let can_hand_over = is_misplaced(primary) && status.confirmed().any(|it| is_up(&it) && !is_misplaced(it));
+    let can_hand_over =
+        is_misplaced(primary) && status.confirmed().any(|member| is_up(&member) && !is_misplaced(member));
     let must_move_backups = |node: &NodeId| {
         !round.state.nodes.contains_key(node)
             || round.misplaced.get(node).is_some_and(|holdings| holdings.contains(&Holding::Backup(id)))
@@ -175,15 +177,18 @@ fn replacement(
     let is_alone = |member: &Member| {
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS
     };
-    let is_deserted = !known.is_up() && status.members.values().filter(|it| it.is_confirmed).all(is_alone);
-    let leaves = |it: &Node| round.must_leave(Unit::Member(id), it) || leaves_disk(round, status, it.id);
-    let replicas = || status.confirmed().filter_map(node).filter(|it| it.is_up());
+    let is_deserted =
+        !known.is_up() && status.members.values().filter(|member| member.is_confirmed).all(is_alone);
+    let leaves =
+        |node: &Node| round.must_leave(Unit::Member(id), node) || leaves_disk(round, status, node.id);
+    let replicas = || status.confirmed().filter_map(node).filter(|node| node.is_up());
     // Require a replica that stays: if all members must leave, they would otherwise hand over to each other
     // forever.
-    let has_heir = replicas().any(|it| !leaves(it) && has_phase(status, it.id, MemberPhase::Following));
+    let has_heir =
+        replicas().any(|replica| !leaves(replica) && has_phase(status, replica.id, MemberPhase::Following));
     // Delay the switchover while a replica is starting, because the new primary's commits may depend on
     // exactly that replica.
-    let awaits_replica = replicas().any(|it| has_phase(status, it.id, MemberPhase::Starting));
+    let awaits_replica = replicas().any(|replica| has_phase(status, replica.id, MemberPhase::Starting));
     let hands_over =
         leaves(known) || is_last_to_encrypt(database, status, primary) || is_last_to_update(status, member);
     let can_hand_over = known.is_up() && has_heir && !awaits_replica && !status.has_unlogged_tables();
@@ -288,18 +293,21 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
     let is_replaceable = state.level >= Level::FOURTH
         && is_faulty(node)
         && has_room
-        && status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Serving));
+        && status.primary.is_some_and(|primary| has_phase(status, primary, MemberPhase::Serving));
     let is_needed = status.members[&node].is_confirmed
         && !is_replaceable
         && !database.may_be_alone()
         && !status.confirmed().any(|other| other != node && works(other));
-    if is_needed || !status.primary.is_some_and(works) || status.members.values().any(|it| it.is_leaving) {
+    if is_needed
+        || !status.primary.is_some_and(works)
+        || status.members.values().any(|member| member.is_leaving)
+    {
         return false;
     }
     let is_complete = status.members.len() >= usize::from(database.members)
         && status
             .members
             .iter()
-            .all(|(at, it)| works(*at) && (it.is_confirmed || status.primary == Some(*at)));
+            .all(|(at, member)| works(*at) && (member.is_confirmed || status.primary == Some(*at)));
     is_faulty(node) || is_complete && has_room
 }

@@ -65,7 +65,10 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         large_first(&mut leaving);
         let mut moves = match node.is_up() {
             true => DRAIN_MOVES_MAX.saturating_sub(
-                state.evictions_on(node.id).filter(|it| it.vm().is_some() && !it.is_inert).count(),
+                state
+                    .evictions_on(node.id)
+                    .filter(|eviction| eviction.vm().is_some() && !eviction.is_inert)
+                    .count(),
             ),
             false => room,
         };

@@ -53,7 +53,8 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
         // Skip the capacity checks: an existing replica already has its space on this node, and stays if the
         // node is only cordoned.
         true => feasibility::ban(state, Holding::Unit(copies.unit()), slot.node).or_else(|| {
-            feasibility::refusal(slot.node).filter(|it| matches!(it, Obstacle::Down | Obstacle::Draining))
+            feasibility::refusal(slot.node)
+                .filter(|obstacle| matches!(obstacle, Obstacle::Down | Obstacle::Draining))
         }),
         false => copies.obstacle(&board, slot),
     });
@@ -83,10 +84,14 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     };
     let new = NewInstance::of(app, number, job)?;
     let nodes = verdicts(&board, |slot| new.obstacle(&board, slot));
-    let placed = status.instances.values().filter(|it| it.release == number && it.draining_since.is_none());
-    let placed = placed.filter(|it| it.job == job || it.is_web() && matches!(job, Job::Web(_)));
+    let placed = status
+        .instances
+        .values()
+        .filter(|instance| instance.release == number && instance.draining_since.is_none());
+    let placed =
+        placed.filter(|instance| instance.job == job || instance.is_web() && matches!(job, Job::Web(_)));
     let places: Vec<&str> =
-        placed.filter_map(|it| Some(state.nodes.get(&it.node)?.profile.name.as_str())).collect();
+        placed.filter_map(|instance| Some(state.nodes.get(&instance.node)?.profile.name.as_str())).collect();
     let on = if places.is_empty() { String::new() } else { format!(", on {}", places.join(", ")) };
     let (phase, count) = (release.phase.word(), places.len());
     let mut summary =
@@ -122,12 +127,12 @@ fn judge_copies<'a>(
             Some(format!("See `scpctl explain {vm}`.")),
         );
     }
-    let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| copies.has_copy_on(it.node));
+    let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| copies.has_copy_on(node.node));
     let is_stale = |node| matches!(copies.data, Data::Volume(_, status) if !status.is_current(node));
-    let places = holders.iter().map(|it| match &it.obstacle {
-        None if is_stale(it.node) => format!("{} (which is not in sync)", it.name),
-        None => it.name.to_string(),
-        Some(obstacle) => format!("{} (which {obstacle})", it.name),
+    let places = holders.iter().map(|holder| match &holder.obstacle {
+        None if is_stale(holder.node) => format!("{} (which is not in sync)", holder.name),
+        None => holder.name.to_string(),
+        Some(obstacle) => format!("{} (which {obstacle})", holder.name),
     });
     let places = if holders.is_empty() { "no node".into() } else { places.collect::<Vec<_>>().join(", ") };
     if let Some((working, causes)) = failing_members(copies, &holders) {
@@ -136,14 +141,14 @@ fn judge_copies<'a>(
             Some(format!("A member restarts by itself when the cause is gone. See `scpctl db show {name}`.")),
         );
     }
-    let current = holders.iter().filter(|it| !is_stale(it.node)).count();
+    let current = holders.iter().filter(|holder| !is_stale(holder.node)).count();
     let placed = format!("{name} is on {places}: {current} of {wanted} {word}.");
-    let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|it| it.obstacle.is_none()).count();
+    let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|node| node.obstacle.is_none()).count();
     if feasible(&holders) >= wanted {
         return (placed, None);
     }
-    let down = holders.iter().find(|it| it.obstacle == Some(Obstacle::Down));
-    let restart = down.map(|it| start_server(&it.name));
+    let down = holders.iter().find(|holder| holder.obstacle == Some(Obstacle::Down));
+    let restart = down.map(|holder| start_server(&holder.name));
     match feasible(&others) {
         0 => (
             format!("{placed} No further node is feasible."),
@@ -159,7 +164,7 @@ fn judge_copies<'a>(
 fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(usize, String)> {
     let Data::Database(_, status) = copies.data else { return None };
     let (mut working, mut causes) = (0, String::new());
-    for holder in holders.iter().filter(|it| it.obstacle != Some(Obstacle::Down)) {
+    for holder in holders.iter().filter(|holder| holder.obstacle != Some(Obstacle::Down)) {
         let member = status.members.get(&holder.node)?;
         match member.phase {
             MemberPhase::Serving | MemberPhase::Following => working += 1,
@@ -231,8 +236,8 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
     let subject = Subject::Vm(vm.id);
-    let holder = state.held_by_operation(subject).map(|it| it.id);
-    if let Some(operation) = state.fill_of_vm(vm.id).map(|it| it.operation).or(holder) {
+    let holder = state.held_by_operation(subject).map(|operation| operation.id);
+    if let Some(operation) = state.fill_of_vm(vm.id).map(|fill| fill.operation).or(holder) {
         return format!("{name} waits for the restore of its disks: scpctl operation show {operation}");
     }
     if let Some(node) = state.old_copy_on(vm.id) {

@@ -157,6 +157,7 @@ impl Round<'_> {
     /// Whether a VM may be bound to a node. It may not if a node that this scheduler round marks up still has to remove it.
     fn may_bind(&self, vm: &Vm) -> bool {
         let rises = |node: NodeId| self.rising.contains(&node);
-        self.state.may_bind(vm) && !self.state.evictions_of(vm.id).any(|it| !it.is_inert && rises(it.node))
+        self.state.may_bind(vm)
+            && !self.state.evictions_of(vm.id).any(|eviction| !eviction.is_inert && rises(eviction.node))
     }
 }

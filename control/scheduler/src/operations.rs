@@ -14,7 +14,7 @@ const SILENT_MS_MAX: u64 = 5 * 60_000;
 
 pub(crate) fn operations(round: &Round<'_>, room: usize) -> Vec<Command> {
     let running = round.state.operations.running.values();
-    running.filter_map(|it| Some(it.command(reassign(round, it)?))).take(room).collect()
+    running.filter_map(|operation| Some(operation.command(reassign(round, operation)?))).take(room).collect()
 }
 
 fn reassign(round: &Round<'_>, operation: &Operation) -> Option<OperationChange> {

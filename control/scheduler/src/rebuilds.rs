@@ -45,8 +45,9 @@ fn source_and_destination(round: &Round<'_>, command: &Command) -> Option<[NodeI
         Command::AssignMember(it) if it.wanted => (Unit::Member(it.database), it.node),
         _ => return None,
     };
-    let data =
-        replicated(round, unit).filter(|it| round.view.now.since_ms(it.resource.created_at) >= NEW_MS)?.data;
+    let data = replicated(round, unit)
+        .filter(|replicated| round.view.now.since_ms(replicated.resource.created_at) >= NEW_MS)?
+        .data;
     Some([source(round, data)?, destination])
 }
 
@@ -63,7 +64,7 @@ fn source(round: &Round<'_>, data: Data<'_>) -> Option<NodeId> {
 
 fn rebuilds_on(round: &Round<'_>, node: NodeId) -> usize {
     let all = round.state.units_on(node).filter_map(|unit| replicated(round, unit));
-    all.filter(|it| takes_part(round, it.data, node)).count()
+    all.filter(|replicated| takes_part(round, replicated.data, node)).count()
 }
 
 /// Whether a node sends or receives this data in a rebuild or a resync.
@@ -73,15 +74,17 @@ fn takes_part(round: &Round<'_>, data: Data<'_>, node: NodeId) -> bool {
         let expected_s =
             size_mib.saturating_mul(REBUILDS_MAX as u64) / u64::from(state.settings.background_mib_s.max(1));
         [from, to].contains(&node)
-            && state.nodes.get(&to).is_some_and(|it| it.is_up())
+            && state.nodes.get(&to).is_some_and(|node| node.is_up())
             && round.view.now.since_ms(since.plus_ms(OVERDUE_MS)) / 1000 <= expected_s
     };
     match data {
-        Data::Volume(volume, status) => status.replicas.iter().any(|(to, it)| {
-            !it.is_in_sync && state.is_there(*to, it) && is_active(*to, it.since, volume.size_mib)
+        Data::Volume(volume, status) => status.replicas.iter().any(|(to, replica)| {
+            !replica.is_in_sync
+                && state.is_there(*to, replica)
+                && is_active(*to, replica.since, volume.size_mib)
         }),
-        Data::Database(database, status) => status.members.iter().any(|(to, it)| {
-            *to != from && !it.is_confirmed && is_active(*to, it.since, database.resources.disk_mib)
+        Data::Database(database, status) => status.members.iter().any(|(to, member)| {
+            *to != from && !member.is_confirmed && is_active(*to, member.since, database.resources.disk_mib)
         }),
     }
 }

@@ -119,8 +119,8 @@ impl<'a> Replicated<'a> {
             let shares_san = self.shares_san(round.state, replica.node);
             // Prefer to keep a replica that shares no SAN with another replica. It loses that preference
             // while its node is down, because it then cannot stand in for the replicas on the SAN.
-            let is_apart =
-                !shares_san && (is_up || !replicas.iter().any(|it| self.shares_san(round.state, it.node)));
+            let is_apart = !shares_san
+                && (is_up || !replicas.iter().any(|replica| self.shares_san(round.state, replica.node)));
             (stays(replica), replica.has_everything, is_apart, replica.usefulness)
         });
         first.map(|replica| self.removal(replica.node))

@@ -29,7 +29,8 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
     if state.trash().next().is_none() {
         return Vec::new();
     }
-    let has_expired = |entry: &&Resource| entry.trashed.as_ref().is_some_and(|it| it.expires_at <= now);
+    let has_expired =
+        |entry: &&Resource| entry.trashed.as_ref().is_some_and(|trashed| trashed.expires_at <= now);
     let expired = state.trash().take_while(has_expired).take(COMMANDS_MAX);
     let expired: Vec<Command> = expired.map(|entry| purge(entry, PurgeReason::Expired)).collect();
     if !expired.is_empty() {
@@ -37,7 +38,8 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
     }
     // Do not free capacity while this round is placing anything, because it is not yet known which units will
     // be left waiting.
-    let is_busy = planned.any(|it| destination(state, it).is_some() || matches!(it, Command::SetDormant(_)));
+    let is_busy = planned
+        .any(|command| destination(state, command).is_some() || matches!(command, Command::SetDormant(_)));
     if is_busy || !may_be_waiting(round) {
         return Vec::new();
     }
@@ -84,11 +86,14 @@ fn oldest_on<'a>(
     now: Timestamp,
     helps: impl Fn(&TrashedCopy<'a>) -> bool,
 ) -> Option<&'a Resource> {
-    if state.evictions_on(node).any(|it| it.takes.disk_mib > 0 && now.since_ms(it.since) < REMOVAL_MS_MAX) {
+    if state
+        .evictions_on(node)
+        .any(|eviction| eviction.takes.disk_mib > 0 && now.since_ms(eviction.since) < REMOVAL_MS_MAX)
+    {
         return None;
     }
     let entries = state.trash_on(node).filter(helps).map(|copy| copy.entry);
-    entries.min_by_key(|entry| (entry.trashed.as_ref().map(|it| it.deleted_at), entry.key()))
+    entries.min_by_key(|entry| (entry.trashed.as_ref().map(|trashed| trashed.deleted_at), entry.key()))
 }
 
 /// Whether any unit may be waiting for capacity. This cheap test lets most scheduler rounds skip planning a
@@ -132,7 +137,8 @@ fn purge_for_rebuild(round: &Round<'_>) -> Option<Command> {
     let helps = |copy: &TrashedCopy<'_>| match copy.disk {
         None => true,
         Some(disk) => {
-            !needs_system_disk && state.storage.disks.get(&(node, disk)).is_some_and(|it| it.takes_copies())
+            !needs_system_disk
+                && state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.takes_copies())
         }
     };
     Some(purge(oldest_on(state, node, round.view.now, helps)?, PurgeReason::SpaceNeeded))

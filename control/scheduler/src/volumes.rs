@@ -59,17 +59,17 @@ fn next_step<'a>(
         // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
         // it moves afterwards.
         let is_there = |node: NodeId| state.is_there(node, &status.replicas[&node]);
-        let is_source = |it: &Replica| {
-            let remains = it.is_unwanted || copies.stays(it, round);
-            it.has_everything && remains && is_there(it.node) && !round.is_suspected(it.node)
+        let is_source = |replica: &Replica| {
+            let remains = replica.is_unwanted || copies.stays(replica, round);
+            replica.has_everything && remains && is_there(replica.node) && !round.is_suspected(replica.node)
         };
-        let gives_way = |it: &&Replica| {
-            (it.is_removable || !is_there(it.node))
-                && replicas.iter().any(|other| other.node != it.node && is_source(other))
-                && leaving_disk(status, disks, it.node)
-                    .is_some_and(|disk| moves_within(state, id, volume, it.node, disk))
+        let gives_way = |replica: &&Replica| {
+            (replica.is_removable || !is_there(replica.node))
+                && replicas.iter().any(|other| other.node != replica.node && is_source(other))
+                && leaving_disk(status, disks, replica.node)
+                    .is_some_and(|disk| moves_within(state, id, volume, replica.node, disk))
         };
-        replicas.iter().find(gives_way).map(|it| copies.removal(it.node))
+        replicas.iter().find(gives_way).map(|replica| copies.removal(replica.node))
     })
 }
 
@@ -95,7 +95,8 @@ pub(crate) fn replicas(round: &Round<'_>, status: &VolumeStatus, disks: &Leaving
             has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
             is_unwanted: leaving_disk(status, disks, node).is_some(),
             // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
-            is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
+            is_removable: (!status.is_current(node)
+                || status.with_damaged_blocks().all(|damaged| damaged == node))
                 && !status.has_only_snapshot(node),
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
         }
@@ -107,13 +108,12 @@ pub(crate) fn replicas(round: &Round<'_>, status: &VolumeStatus, disks: &Leaving
 /// application release delays the move only for a while, because users cannot delete such a snapshot to unblock it.
 fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync_since: Timestamp) -> bool {
     const RELEASE_SNAPSHOT_WAIT_MS: u64 = 10 * 60_000;
-    let mut missing = status
-        .snapshots
-        .iter()
-        .filter(|it| !it.holders.contains(&node) && !round.state.snapshot_sources(status, it).is_empty());
+    let mut missing = status.snapshots.iter().filter(|snapshot| {
+        !snapshot.holders.contains(&node) && !round.state.snapshot_sources(status, snapshot).is_empty()
+    });
     round.state.has_all_snapshots(status, node)
         || round.view.now.since_ms(in_sync_since) >= RELEASE_SNAPSHOT_WAIT_MS
-            && missing.all(|it| matches!(it.owner, SnapshotOwner::Release { .. }))
+            && missing.all(|snapshot| matches!(snapshot.owner, SnapshotOwner::Release { .. }))
 }
 
 /// Whether a replica is to be recreated on another disk of the same node: its current disk is faulty, or

@@ -81,11 +81,10 @@ impl State {
         need: &ApprovalNeed,
         now: Timestamp,
     ) -> Option<(u64, &Approval)> {
-        let own =
-            self.tenancy.approvals.iter().filter(|(_, it)| {
-                it.requester == requester(actor) && it.need == *need && now < it.expires_at
-            });
-        own.min_by_key(|(_, it)| !it.is_valid(now)).map(|(number, it)| (*number, it))
+        let own = self.tenancy.approvals.iter().filter(|(_, approval)| {
+            approval.requester == requester(actor) && approval.need == *need && now < approval.expires_at
+        });
+        own.min_by_key(|(_, approval)| !approval.is_valid(now)).map(|(number, approval)| (*number, approval))
     }
 
     /// Returns the numbers of the approvals that cover a command, or the first `ApprovalNeed` that has no
@@ -103,7 +102,10 @@ impl State {
             return Ok(Vec::new());
         }
         let fence = if let Command::Amend(it) = command { it.fence } else { None };
-        if fence.zip(self.running_recovery()).is_some_and(|(fence, it)| fence.operation == it.id) {
+        if fence
+            .zip(self.running_recovery())
+            .is_some_and(|(fence, operation)| fence.operation == operation.id)
+        {
             return Ok(Vec::new());
         }
         let covering = |need: ApprovalNeed| match self.approval_for(actor, &need, now) {
@@ -117,10 +119,10 @@ impl State {
     /// project. Such steps need no approval: they show the user no data, and could not be approved in time.
     fn is_blind_restore(&self, command: &Command) -> bool {
         let Command::Amend(amend) = command else { return false };
-        let operation = amend.fence.and_then(|it| self.operations.running.get(&it.operation));
-        operation.zip(self.project_of_command(unamended(command))).is_some_and(|(it, project)| {
-            it.work.is(OperationKind::BackupProof)
-                || it.work.recreates() && it.created.contains(&Subject::Project(project))
+        let operation = amend.fence.and_then(|fence| self.operations.running.get(&fence.operation));
+        operation.zip(self.project_of_command(unamended(command))).is_some_and(|(operation, project)| {
+            operation.work.is(OperationKind::BackupProof)
+                || operation.work.recreates() && operation.created.contains(&Subject::Project(project))
         })
     }
 
@@ -167,12 +169,13 @@ impl State {
             && let Some(change) = self.target_change_of(change)
         {
             // Add only the projects' rules, because the city's rule is already covered.
-            needs.extend(self.target_needs(&change).into_iter().filter(|it| it.rule.is_some()));
+            needs.extend(self.target_needs(&change).into_iter().filter(|need| need.rule.is_some()));
         }
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));
         }
-        let project = self.project_of_command(command).filter(|it| self.tenancy.projects.contains_key(it));
+        let project =
+            self.project_of_command(command).filter(|project| self.tenancy.projects.contains_key(project));
         let Some(project) = project.or_else(|| self.deleted_project_of(command)) else { return needs };
         let own = self.project_need(project, command);
         // A deletion or policy change that has its own approval discloses no data, so it needs no approval for access as well.
@@ -204,14 +207,15 @@ impl State {
     /// Whether the command touches only what is public or shared with the actor.
     fn is_open(&self, actor: Actor, command: &Command) -> bool {
         let is_shared = |id| {
-            let members = self.compute.images.get(&id).into_iter().flat_map(|it| it.settings.members.keys());
+            let members =
+                self.compute.images.get(&id).into_iter().flat_map(|image| image.settings.members.keys());
             members
                 .copied()
-                .filter(|it| self.role_in_project(actor, *it) >= Some(ProjectRole::Member))
+                .filter(|project| self.role_in_project(actor, *project) >= Some(ProjectRole::Member))
                 .collect::<Vec<_>>()
         };
         let is_public =
-            |id| self.compute.images.get(&id).is_some_and(|it| it.visibility == Visibility::Public);
+            |id| self.compute.images.get(&id).is_some_and(|image| image.visibility == Visibility::Public);
         match command {
             Command::RecordAccess(record) => match **record {
                 RecordAccess { subject: Subject::Image(id), .. } => {
@@ -220,7 +224,9 @@ impl State {
                 RecordAccess { access: Access::Export, subject: Subject::Resource(key), ref abroad } => {
                     let app = self.spec_of::<App>(key.id).filter(|_| key.kind == Kind::App);
                     let published = app.and_then(|app| Some((app, app.publication.as_ref()?)));
-                    published.is_some_and(|(app, it)| abroad.is_some() || it.package == app.template.package)
+                    published.is_some_and(|(app, publication)| {
+                        abroad.is_some() || publication.package == app.template.package
+                    })
                 }
                 _ => false,
             },
@@ -285,7 +291,8 @@ impl State {
     fn shortened(&self, change: &ChangeResource, title: &str) -> Option<String> {
         let Spec::BackupSchedule(after) = &change.spec else { return None };
         let before = self.spec_of::<BackupSchedule>(change.id)?;
-        let reach = |it: &BackupSchedule| u32::from(it.keep) * u32::from(it.every.minutes());
+        let reach =
+            |schedule: &BackupSchedule| u32::from(schedule.keep) * u32::from(schedule.every.minutes());
         let is_less = after.every.minutes() > before.every.minutes() || reach(after) < reach(before);
         is_less.then(|| {
             format!("let {title} keep {} backups, one every {} minutes", after.keep, after.every.minutes())
@@ -305,7 +312,9 @@ impl State {
     fn changed_rule(&self, set: &SetTwoPersonRule) -> Option<String> {
         // An empty set switches the rule off. That is a change even if all of the rule's approvers were
         // deleted, because such a rule is still in force.
-        if self.tenancy.approvers.get(&set.project) == Some(&set.approvers).filter(|it| !it.is_empty()) {
+        if self.tenancy.approvers.get(&set.project)
+            == Some(&set.approvers).filter(|approvers| !approvers.is_empty())
+        {
             return None;
         }
         let owner = set.project.map_or("the city".into(), |project| self.title(Subject::Project(project)));
@@ -364,7 +373,8 @@ impl State {
 
     /// Describes a vault change that sends more data to a partner city, or retains fewer backups there.
     fn changed_vault(&self, change: &ChangeVault) -> Option<(Guarded, String)> {
-        let (city, before) = (&change.city, self.residency.vaults.get(&change.city).map(|it| &it.settings));
+        let (city, before) =
+            (&change.city, self.residency.vaults.get(&change.city).map(|vault| &vault.settings));
         let after = match &change.change {
             VaultChange::Set(after) => after,
             VaultChange::Remove => {
@@ -373,14 +383,14 @@ impl State {
             VaultChange::BackUp | VaultChange::Restore { .. } | VaultChange::Host { .. } => return None,
         };
         let action = match before {
-            Some(it)
-                if it.classes == after.classes
-                    && it.every_s >= after.every_s
-                    && it.keep_s == after.keep_s =>
+            Some(former)
+                if former.classes == after.classes
+                    && former.every_s >= after.every_s
+                    && former.keep_s == after.keep_s =>
             {
                 return None;
             }
-            Some(it) if after.classes.is_subset(&it.classes) && after.keep_s <= it.keep_s => {
+            Some(former) if after.classes.is_subset(&former.classes) && after.keep_s <= former.keep_s => {
                 Guarded::DeleteBackups
             }
             Some(_) | None => Guarded::LoosenPolicy,
@@ -412,7 +422,7 @@ impl State {
                 rules.classes.iter().flat_map(|class| [(*class, self.time), (*class, ends.max(self.time))]);
             cases.any(|(class, time)| allows(class, after, time) && !allows(class, before, time))
         };
-        let affected = self.residency.projects.iter().filter(|(_, it)| it.all().any(opens));
+        let affected = self.residency.projects.iter().filter(|(_, residency)| residency.all().any(opens));
         let rules: BTreeSet<_> =
             affected.filter_map(|(project, _)| Some(self.two_person_rule(Some(*project))?.0)).collect();
         let what = format!("set the legal basis of {country} to {}", after.basis);
@@ -462,10 +472,12 @@ pub(crate) fn is_as_strict(after: &DataRules, before: &DataRules) -> bool {
 /// Describes a treaty that is new, has other terms, or is no longer suspended.
 fn new_treaty(spec: &Spec, before: Option<&Treaty>) -> Option<String> {
     let Spec::Treaty(after) = spec else { return None };
-    if before.is_some_and(|it| it.document == after.document && (after.is_suspended || !it.is_suspended)) {
+    if before.is_some_and(|before| {
+        before.document == after.document && (after.is_suspended || !before.is_suspended)
+    }) {
         return None;
     }
-    let questions: Vec<&str> = after.questions.iter().map(|it| it.word()).collect();
+    let questions: Vec<&str> = after.questions.iter().map(|question| question.word()).collect();
     let Treaty { key, country, data, .. } = after;
     Some(format!(
         "put a treaty in force with the city in {country} whose key is {key}: {data} data, questions about {}",

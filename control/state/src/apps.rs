@@ -62,7 +62,7 @@ impl<'a> AppRecord<'a> {
     pub fn active_templates(self) -> impl Iterator<Item = &'a Template> {
         let status = self.status;
         let numbers = status.live.into_iter().chain(status.next);
-        let numbers = numbers.chain(status.instances.values().map(|it| it.release));
+        let numbers = numbers.chain(status.instances.values().map(|instance| instance.release));
         numbers.filter_map(|number| Some(&status.releases.get(&number)?.template))
     }
 }
@@ -70,8 +70,9 @@ impl<'a> AppRecord<'a> {
 impl State {
     /// The shares whose file system an application uses directly, on the share's server.
     pub fn local_apps(&self) -> BTreeMap<ResourceId, AppRecord<'_>> {
-        let shares =
-            |app| AppRecord::active_templates(app).filter_map(move |it| Some((it.local_share()?, app)));
+        let shares = |app| {
+            AppRecord::active_templates(app).filter_map(move |template| Some((template.local_share()?, app)))
+        };
         self.apps().flat_map(shares).collect()
     }
 
@@ -159,9 +160,11 @@ impl State {
 
     /// Whether a volume is a share that is to be served.
     pub fn is_share_in_use(&self, id: ResourceId) -> bool {
-        let resource =
-            self.resources.get(&ResourceKey { kind: Kind::Volume, id }).filter(|it| !it.is_trashed());
-        resource.and_then(|it| Volume::of(&it.spec)).is_some_and(|volume| volume.share.is_some())
+        let resource = self
+            .resources
+            .get(&ResourceKey { kind: Kind::Volume, id })
+            .filter(|resource| !resource.is_trashed());
+        resource.and_then(|resource| Volume::of(&resource.spec)).is_some_and(|volume| volume.share.is_some())
     }
 
     /// The members of a load balancer.

@@ -367,18 +367,18 @@ impl State {
     /// The current name of a subject that exists or is in the trash, if it has one.
     pub fn name_of(&self, subject: Subject) -> Option<&Name> {
         match subject {
-            Subject::City => self.city.as_ref().map(|it| &it.name),
-            Subject::Node(id) => self.nodes.get(&id).map(|it| &it.profile.name),
+            Subject::City => self.city.as_ref().map(|city| &city.name),
+            Subject::Node(id) => self.nodes.get(&id).map(|node| &node.profile.name),
             Subject::JoinToken(_) => None,
-            Subject::Department(id) => self.tenancy.departments.get(&id).map(|it| &it.name),
-            Subject::Project(id) => self.tenancy.projects.get(&id).map(|it| &it.name),
-            Subject::User(id) => self.tenancy.users.get(&id).map(|it| &it.name),
-            Subject::ApiToken(id) => self.tenancy.api_tokens.get(&id).map(|it| &it.name),
-            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| &it.name),
-            Subject::Flavor(id) => self.compute.flavors.get(&id).map(|it| &it.name),
-            Subject::Image(id) => self.compute.images.get(&id).map(|it| &it.name),
+            Subject::Department(id) => self.tenancy.departments.get(&id).map(|department| &department.name),
+            Subject::Project(id) => self.tenancy.projects.get(&id).map(|project| &project.name),
+            Subject::User(id) => self.tenancy.users.get(&id).map(|user| &user.name),
+            Subject::ApiToken(id) => self.tenancy.api_tokens.get(&id).map(|token| &token.name),
+            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|keypair| &keypair.name),
+            Subject::Flavor(id) => self.compute.flavors.get(&id).map(|flavor| &flavor.name),
+            Subject::Image(id) => self.compute.images.get(&id).map(|image| &image.name),
             Subject::Vm(id) => self.vm_spec(id).map(|spec| &spec.name),
-            Subject::Resource(key) => self.resources.get(&key).map(|it| &it.name),
+            Subject::Resource(key) => self.resources.get(&key).map(|resource| &resource.name),
         }
     }
 
@@ -386,10 +386,10 @@ impl State {
     pub fn project_of(&self, subject: Subject) -> Option<ProjectId> {
         match subject {
             Subject::Project(id) => self.tenancy.projects.contains_key(&id).then_some(id),
-            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| it.project),
-            Subject::Image(id) => self.compute.images.get(&id).and_then(|it| it.owner()),
+            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|keypair| keypair.project),
+            Subject::Image(id) => self.compute.images.get(&id).and_then(|image| image.owner()),
             Subject::Vm(id) => self.vm_spec(id).map(|spec| spec.project),
-            Subject::Resource(key) => self.resources.get(&key).and_then(|it| it.project),
+            Subject::Resource(key) => self.resources.get(&key).and_then(|resource| resource.project),
             Subject::City
             | Subject::Node(_)
             | Subject::JoinToken(_)

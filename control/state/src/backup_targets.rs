@@ -76,8 +76,10 @@ impl Repository {
 impl BackupTables {
     /// A project's repositories in all targets.
     pub fn of_project(&self, project: ProjectId) -> impl Iterator<Item = (&RepositoryKey, &Repository)> {
-        let keys =
-            self.targets.keys().map(move |it| RepositoryKey { target: it.clone(), project: Some(project) });
+        let keys = self
+            .targets
+            .keys()
+            .map(move |target| RepositoryKey { target: target.clone(), project: Some(project) });
         keys.filter_map(move |key| self.repositories.get_key_value(&key))
     }
 }
@@ -85,8 +87,10 @@ impl BackupTables {
 impl State {
     /// The repositories that a target has or could get; the city's is the last.
     pub fn repositories_of(&self, target: &Name) -> Vec<RepositoryKey> {
-        let stored = self.backups.repositories.keys().filter(|it| it.target == *target);
-        let gone = stored.filter_map(|it| it.project).filter(|it| !self.tenancy.projects.contains_key(it));
+        let stored = self.backups.repositories.keys().filter(|key| key.target == *target);
+        let gone = stored
+            .filter_map(|key| key.project)
+            .filter(|project| !self.tenancy.projects.contains_key(project));
         let projects = self.tenancy.projects.keys().copied().chain(gone).map(Some).chain([None]);
         projects.map(|project| RepositoryKey { target: target.clone(), project }).collect()
     }
@@ -121,7 +125,7 @@ impl State {
         let project = project?;
         let (parts, own) = (self.parts_of_project(project), self.vault_class(project));
         let highest = own.max(self.class_of_parts(&parts).unwrap_or_default());
-        if let Some(treaty) = treaty.filter(|it| highest > it.data) {
+        if let Some(treaty) = treaty.filter(|treaty| highest > treaty.data) {
             return Some(message::class_beyond_treaty(highest, treaty.data));
         }
         if !target.settings.classes.contains(&own) {
@@ -131,7 +135,9 @@ impl State {
             Some(country) => self
                 .forbids_parts(&parts, self.law_in(country), now)
                 .map(|_| message::country_forbidden(country)),
-            None => parts.iter().any(|it| self.has_policy(it.project)).then(message::target_country_unknown),
+            None => {
+                parts.iter().any(|part| self.has_policy(part.project)).then(message::target_country_unknown)
+            }
         }
     }
 
@@ -140,14 +146,14 @@ impl State {
         self.residency
             .projects
             .get(&project)
-            .is_some_and(|it| it.all().any(|it| !it.policy.clauses.is_empty()))
+            .is_some_and(|project| project.all().any(|residency| !residency.policy.clauses.is_empty()))
     }
 
     /// The owners of the data in a project's backup: the project, and the owners of its volumes' base images.
     fn parts_of_project(&self, project: ProjectId) -> Vec<Part> {
         let volumes = self.resources_in(project, Kind::Volume);
-        let parts = volumes.flat_map(|it| self.parts_of_subject(Subject::Resource(it.key())));
-        parts.filter(|it| it.project != project).chain([Part { project, class: None }]).collect()
+        let parts = volumes.flat_map(|volume| self.parts_of_subject(Subject::Resource(volume.key())));
+        parts.filter(|part| part.project != project).chain([Part { project, class: None }]).collect()
     }
 
     /// The projects that do not go to a target, each with the reason. The backup of the city's state must not contain them.
@@ -156,7 +162,7 @@ impl State {
         self.tenancy
             .projects
             .keys()
-            .filter_map(|it| Some((*it, self.bars_from_target(&key(*it), now)?)))
+            .filter_map(|project| Some((*project, self.bars_from_target(&key(*project), now)?)))
             .collect()
     }
 
@@ -164,24 +170,29 @@ impl State {
     /// subject to that project's rules.
     pub fn images_for_target(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Image> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
-        let held = self.images_to_back_up(key.project).filter(|it| !it.is_lost());
-        held.filter(|it| it.owner() == key.project || self.rule_against(target, it.owner(), now).is_none())
-            .collect()
+        let held = self.images_to_back_up(key.project).filter(|image| !image.is_lost());
+        held.filter(|image| {
+            image.owner() == key.project || self.rule_against(target, image.owner(), now).is_none()
+        })
+        .collect()
     }
 
     /// The Raft index up to which the audit log is withheld from a target, because its entries may name a
     /// project that is barred from that target; 0 if nothing is withheld.
     pub fn audit_withheld_through(&self, target: &Name, now: Timestamp) -> u64 {
         let Some(target) = self.backups.targets.get(target) else { return self.index };
-        let leaves_out =
-            self.tenancy.projects.keys().any(|it| self.rule_against(target, Some(*it), now).is_some());
+        let leaves_out = self
+            .tenancy
+            .projects
+            .keys()
+            .any(|project| self.rule_against(target, Some(*project), now).is_some());
         if leaves_out { self.index } else { target.audit_withheld_through }
     }
 
     /// The nodes that are up, reach the target, and may see the repository's data.
     pub fn backup_nodes(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Node> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
-        let parts = key.project.map(|it| self.parts_of_project(it)).unwrap_or_default();
+        let parts = key.project.map(|project| self.parts_of_project(project)).unwrap_or_default();
         let reaching = self.nodes_up().filter(|node| target.is_reached_by(node.id));
         reaching.filter(|node| self.forbids_parts(&parts, self.location(node), now).is_none()).collect()
     }
@@ -189,10 +200,10 @@ impl State {
     /// The node that works on a repository. The previous worker is kept for as long as possible, because it
     /// has restic's cache.
     pub fn backup_worker(&self, key: &RepositoryKey, now: Timestamp) -> Option<NodeId> {
-        let last = self.backups.repositories.get(key).and_then(|it| it.status.worker);
-        let seed = key.project.map_or(0, |it| it.0.as_u64_pair().1.swap_bytes());
+        let last = self.backups.repositories.get(key).and_then(|repository| repository.status.worker);
+        let seed = key.project.map_or(0, |project| project.0.as_u64_pair().1.swap_bytes());
         let nodes = self.backup_nodes(key, now).into_iter();
-        nodes.min_by_key(|it| (Some(it.id) != last, it.draining, it.id.0 ^ seed)).map(|it| it.id)
+        nodes.min_by_key(|node| (Some(node.id) != last, node.draining, node.id.0 ^ seed)).map(|node| node.id)
     }
 
     /// Why no backup is written to a target now.
@@ -248,8 +259,12 @@ impl State {
         self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, now)).or_else(|| {
             let hold = self.old_key_hold(&key.target)?;
             let due_from = self.backups.targets.get(&key.target)?.state_due_from;
-            let city = self.backups.repositories.get(key).and_then(|it| it.objects.get(&Subject::City));
-            (key.project.is_some() || city.map_or(0, |it| it.saved_index) >= due_from).then_some(hold)
+            let city = self
+                .backups
+                .repositories
+                .get(key)
+                .and_then(|repository| repository.objects.get(&Subject::City));
+            (key.project.is_some() || city.map_or(0, |status| status.saved_index) >= due_from).then_some(hold)
         })
     }
 
@@ -262,6 +277,6 @@ impl State {
         let mut running = self.operations.running.values();
         let reader =
             running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
-        reader.or(self.running_recovery()).map(|it| message::target_in_use(it.id))
+        reader.or(self.running_recovery()).map(|operation| message::target_in_use(operation.id))
     }
 }

@@ -29,13 +29,14 @@ impl State {
         schedule: &'a BackupSchedule,
         now: Timestamp,
     ) -> Vec<DueBackup<'a>> {
-        let written =
-            || self.volumes_to_save(owner.project, schedule).filter(|(it, _)| self.is_written(it.id));
+        let written = || {
+            self.volumes_to_save(owner.project, schedule).filter(|(resource, _)| self.is_written(resource.id))
+        };
         let is_due = |resource: &Resource| schedule.is_due(resource.id, now);
         let vms: BTreeSet<VmId> =
-            written().filter(|(it, _)| is_due(it)).filter_map(|(_, it)| it.vm).collect();
-        let due =
-            written().filter(|(it, volume)| is_due(it) || volume.vm.is_some_and(|vm| vms.contains(&vm)));
+            written().filter(|(resource, _)| is_due(resource)).filter_map(|(_, volume)| volume.vm).collect();
+        let due = written()
+            .filter(|(resource, volume)| is_due(resource) || volume.vm.is_some_and(|vm| vms.contains(&vm)));
         due.map(|(resource, volume)| DueBackup { resource, volume }).collect()
     }
 
@@ -49,8 +50,8 @@ impl State {
             // This node's own run was interrupted, so it has to run the schedule again to release its claim on it.
             Some(run) if run.node == me => true,
             Some(run) if self.nodes.get(&run.node).is_some_and(|node| node.is_up()) => false,
-            Some(_) | None if resource.project.is_some_and(|it| self.is_being_erased(it)) => {
-                let mut failures = schedule.volumes.values().filter_map(|it| it.failure.as_ref());
+            Some(_) | None if resource.project.is_some_and(|project| self.is_being_erased(project)) => {
+                let mut failures = schedule.volumes.values().filter_map(|volume| volume.failure.as_ref());
                 failures.all(|failure| now.since_ms(failure.at) >= ERASURE_RETRY_MS)
             }
             Some(_) | None => {

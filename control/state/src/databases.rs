@@ -52,7 +52,8 @@ impl State {
         };
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.is_up());
         let primary = status.primary.filter(is_up).and_then(|node| status.members.get(&node));
-        primary.is_some_and(|it| it.phase == MemberPhase::Serving && it.health.write_error.is_none())
+        primary
+            .is_some_and(|member| member.phase == MemberPhase::Serving && member.health.write_error.is_none())
             && (database.may_be_alone() || status.confirmed().any(|node| is_up(&node)))
     }
 

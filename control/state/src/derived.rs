@@ -321,7 +321,7 @@ fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<>
         }
         Unit::Replica(volume) => (state.base_image_of(volume), None),
         Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
-        Unit::Head(volume) => (state.revert_of(volume).and_then(|it| it.image()), None),
+        Unit::Head(volume) => (state.revert_of(volume).and_then(|revert| revert.image()), None),
         Unit::Member(_) => (None, None),
     };
     image.into_iter().chain(cd).chain(archives.into_iter().flatten())

@@ -11,13 +11,14 @@ use crate::State;
 
 impl State {
     pub fn entry(&self, key: &EntryKey) -> Option<&Entry> {
-        self.tenancy.directory.get(key).map(|it| &it.entry)
+        self.tenancy.directory.get(key).map(|stored| &stored.entry)
     }
 
     /// The entries of one kind, by id.
     pub fn entries(&self, kind: EntryKind) -> impl Iterator<Item = (&str, &Entry)> {
         let from = self.tenancy.directory.range(kind.key("")..);
-        from.take_while(move |(key, _)| key.kind == kind).map(|(key, it)| (key.id.as_str(), &it.entry))
+        from.take_while(move |(key, _)| key.kind == kind)
+            .map(|(key, stored)| (key.id.as_str(), &stored.entry))
     }
 
     pub fn assignments(&self) -> impl Iterator<Item = &Assignment> {
@@ -33,7 +34,7 @@ impl State {
 
     /// The Keystone role assignments of a user, and of the user's groups.
     pub fn assignments_of(&self, user: UserId) -> impl Iterator<Item = &Assignment> {
-        self.assignments().filter(move |it| match &it.holder {
+        self.assignments().filter(move |assignment| match &assignment.holder {
             Holder::User(holder) => *holder == user,
             Holder::Group(group) => self.is_in_group(user, group),
         })
@@ -42,8 +43,8 @@ impl State {
     /// The ids of the additional Keystone roles that a user has in a project. Only other OpenStack services
     /// interpret them: they grant nothing in the city.
     pub fn extra_roles(&self, user: UserId, project: ProjectId) -> BTreeSet<&str> {
-        let here = self.assignments_of(user).filter(|it| it.project_id == project);
-        here.map(|it| it.role_id.as_str()).collect()
+        let here = self.assignments_of(user).filter(|assignment| assignment.project_id == project);
+        here.map(|assignment| assignment.role_id.as_str()).collect()
     }
 
     pub(crate) fn has_target(&self, target: &Target) -> bool {
@@ -56,8 +57,9 @@ impl State {
 
     /// Checks that each directory entry is stored under its own kind, and that the objects it refers to exist.
     pub(crate) fn check_directory(&self) -> Result<(), String> {
-        let broken = self.tenancy.directory.iter().find(|(key, it)| {
-            key.kind != it.entry.kind() || !it.entry.targets().iter().all(|target| self.has_target(target))
+        let broken = self.tenancy.directory.iter().find(|(key, stored)| {
+            key.kind != stored.entry.kind()
+                || !stored.entry.targets().iter().all(|target| self.has_target(target))
         });
         broken.map_or(Ok(()), |(key, _)| Err(format!("{key} is misfiled or refers to a missing object")))
     }

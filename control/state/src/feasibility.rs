@@ -162,7 +162,7 @@ pub fn obstacle_of_job(
     room: Room,
 ) -> Option<Obstacle> {
     let is_home = local_share_of(template, job).is_some_and(|share| state.server_of(share) == Some(node.id));
-    let refused = || refusal(node).filter(|it| !(is_home && *it == Obstacle::Cordoned));
+    let refused = || refusal(node).filter(|obstacle| !(is_home && *obstacle == Obstacle::Cordoned));
     let needs = takes_of_instance(template, job);
     // Ignore existing allocations for the job that stages a release's files. Otherwise an application on a
     // full server could not be pushed.

@@ -35,12 +35,12 @@ impl State {
     /// unknown, or the volume's previous head, whose data was discarded, may still write.
     pub fn fill_defers_replicas(&self, volume: ResourceId) -> bool {
         self.fill_of(volume)
-            .is_some_and(|it| it.source.is_none() || self.holdout(Unit::Head(volume)).is_some())
+            .is_some_and(|fill| fill.source.is_none() || self.holdout(Unit::Head(volume)).is_some())
     }
 
     pub(crate) fn is_not_filling(&self, volume: ResourceId) -> Result<(), Rejection> {
         self.fill_of(volume)
-            .map_or(Ok(()), |it| Err(message::volume_is_restoring(it.operation).invalid("volume")))
+            .map_or(Ok(()), |fill| Err(message::volume_is_restoring(fill.operation).invalid("volume")))
     }
 
     /// Checks that some server can take a replica with this much data. The volume need not exist yet.
@@ -61,7 +61,7 @@ impl State {
             // A disk with a replica from an earlier restore attempt is a candidate even if it looks full,
             // because that replica's space is reused.
             let placed = self.disks_of(unit).into_iter().find(|it| it.0 == node.id).map(|it| it.1);
-            let own = placed.or(self.evictions.get(&(node.id, unit)).map(|it| it.disk));
+            let own = placed.or(self.evictions.get(&(node.id, unit)).map(|eviction| eviction.disk));
             for disk in self.disks_that_reserve(node, size_mib).into_iter().chain(own) {
                 let measured = measured_mib(node.id, disk).filter(|_| own != Some(disk)).unwrap_or(u64::MAX);
                 most = most.max(Some(self.space_for_data(volume, node, disk).min(measured)));
@@ -102,13 +102,13 @@ impl State {
     /// much guests have written.
     pub(crate) fn space_for_data(&self, volume: ResourceId, node: &Node, disk: Option<DiskId>) -> u64 {
         let size_mib = match disk {
-            Some(id) => self.storage.disks.get(&(node.id, id)).map_or(0, |it| it.seen.size_mib),
+            Some(id) => self.storage.disks.get(&(node.id, id)).map_or(0, |disk| disk.seen.size_mib),
             None => node.profile.capacity.minus(node.profile.reserved).disk_mib,
         };
         let others = self.units_on(node.id).filter_map(|unit| {
             let Unit::Replica(other) = unit else { return None };
             let status = self.storage.volumes.get(&other).filter(|_| other != volume)?;
-            status.replicas.get(&node.id).filter(|it| it.disk == disk).and(status.restored_mib)
+            status.replicas.get(&node.id).filter(|replica| replica.disk == disk).and(status.restored_mib)
         });
         size_mib.saturating_sub(others.sum())
     }

@@ -25,7 +25,7 @@ use crate::{State, approvals::is_as_strict, residency::Part};
 /// another project would evade. `None` if the rules of that project (`holder`) are as strict.
 fn escaped_clause(class: Option<DataClass>, owner: &DataRules, holder: &DataRules) -> Option<Forbidden> {
     let clauses = &owner.policy.clauses;
-    let at = clauses.iter().position(|it| it.class <= class.unwrap_or(owner.class()))?;
+    let at = clauses.iter().position(|clause| clause.class <= class.unwrap_or(owner.class()))?;
     (!is_as_strict(holder, owner))
         .then(|| Forbidden { clause: at as u64 + 1, sentence: clauses[at].sentence() })
 }
@@ -42,10 +42,10 @@ impl State {
             });
             parts.extend(listed.filter_map(|(_, copy)| self.part_of_listed(copy)));
         }
-        parts.retain(|it| {
-            it.project != project
-                && it.class != Some(DataClass::Public)
-                && self.tenancy.projects.contains_key(&it.project)
+        parts.retain(|part| {
+            part.project != project
+                && part.class != Some(DataClass::Public)
+                && self.tenancy.projects.contains_key(&part.project)
         });
         parts
     }
@@ -61,7 +61,8 @@ impl State {
         let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
         let own = own.next.as_ref().unwrap_or(&own.rules);
         let is_stricter = |part: &Part| {
-            let mut all = self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all());
+            let mut all =
+                self.residency.projects.get(&part.project).into_iter().flat_map(|project| project.all());
             all.any(|rules| escaped_clause(part.class, rules, own).is_some())
         };
         self.foreign_parts(source, project).into_iter().find(is_stricter).map(|part| part.project)
@@ -73,12 +74,14 @@ impl State {
         let listed = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::Project { id, usage: ProjectUse::Copied, .. } if id == project)
         });
-        let copied = sources.iter().flat_map(|it| self.foreign_parts(*it, project));
+        let copied = sources.iter().flat_map(|source| self.foreign_parts(*source, project));
         for part in listed.filter_map(|(_, copy)| self.part_of_listed(copy)).chain(copied) {
-            for rules in self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all()) {
+            for rules in
+                self.residency.projects.get(&part.project).into_iter().flat_map(|project| project.all())
+            {
                 if escaped_clause(part.class, rules, &own).is_some() {
                     own.classes.insert(rules.class());
-                    own.policy.clauses.retain(|it| !rules.policy.clauses.contains(it));
+                    own.policy.clauses.retain(|clause| !rules.policy.clauses.contains(clause));
                     own.policy.clauses.extend_from_slice(&rules.policy.clauses);
                 }
             }
@@ -120,7 +123,7 @@ impl State {
     fn list_for_owners(&mut self, source: Subject, project: ProjectId, place: &CopyPlace) {
         for part in self.foreign_parts(source, project) {
             let mut objects = [source].into_iter().chain(self.sources_of(source).into_iter().map(|it| it.0));
-            let own = objects.find(|it| self.project_of(*it) == Some(part.project));
+            let own = objects.find(|subject| self.project_of(*subject) == Some(part.project));
             self.record_departure(own.unwrap_or(Subject::Project(part.project)), place.clone(), None);
         }
     }
@@ -135,10 +138,11 @@ impl State {
     pub(crate) fn list_foreign_export(&mut self, subject: Subject, place: &CopyPlace) {
         let Some(project) = self.project_of(subject).filter(|_| self.level >= Level::FOURTH) else { return };
         let volume = match subject {
-            Subject::Image(id) => self.compute.images.get(&id).and_then(|it| it.source),
+            Subject::Image(id) => self.compute.images.get(&id).and_then(|image| image.source),
             _ => None,
         };
-        let volume = volume.map(|it| Subject::Resource(ResourceKey { kind: Kind::Volume, id: it.volume }));
+        let volume =
+            volume.map(|volume| Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume.volume }));
         self.list_for_owners(volume.unwrap_or(subject), project, place);
     }
 
@@ -147,16 +151,16 @@ impl State {
         let spec = match subject {
             Subject::Vm(id) => {
                 let images = self.compute.vms.get(&id).into_iter().flat_map(|vm| vm.spec.images());
-                return images.map(|it| (Subject::Image(it), ProjectUse::Used)).collect();
+                return images.map(|image| (Subject::Image(image), ProjectUse::Used)).collect();
             }
-            Subject::Resource(key) => self.resources.get(&key).map(|it| &it.spec),
+            Subject::Resource(key) => self.resources.get(&key).map(|resource| &resource.spec),
             _ => None,
         };
         let source = match spec {
             Some(Spec::Volume(volume)) => {
                 let is_linked = volume.flattening == Flattening::Off;
                 let usage = if is_linked { ProjectUse::Used } else { ProjectUse::Copied };
-                volume.image.map(|it| (Subject::Image(it), usage))
+                volume.image.map(|image| (Subject::Image(image), usage))
             }
             Some(Spec::Database(database)) => database.from.as_ref().map(|from| {
                 (Subject::Resource(ResourceKey { kind: Kind::Database, id: from.of }), ProjectUse::Copied)
@@ -171,12 +175,12 @@ impl State {
         if self.level < Level::FOURTH {
             return;
         }
-        let mut objects: Vec<Subject> = events.iter().map(|it| it.subject).collect();
+        let mut objects: Vec<Subject> = events.iter().map(|event| event.subject).collect();
         // These events require a scan of all objects: an image that is in use may have stopped being public,
         // and a city that was just upgraded has recorded no such copies yet.
-        let concerns_all = |it: &Event| {
+        let concerns_all = |event: &Event| {
             matches!(
-                it.kind,
+                event.kind,
                 EventKind::ImageChanged | EventKind::DataClassSet { .. } | EventKind::LevelRaised { .. }
             )
         };

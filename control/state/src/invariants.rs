@@ -270,12 +270,15 @@ fn volumes_are_sound(state: &State) -> Verdict {
         ensure(holds, || {
             format!("volume {id} is {contents:?}, with {stale} stale copies of {}", replicas.len())
         })?;
-        let mut holders = status.snapshots.iter().flat_map(|it| &it.holders);
-        ensure(holders.all(|it| replicas.contains_key(it)), || format!("volume {id} has a stray snapshot"))?;
+        let mut holders = status.snapshots.iter().flat_map(|snapshot| &snapshot.holders);
+        ensure(holders.all(|holder| replicas.contains_key(holder)), || {
+            format!("volume {id} has a stray snapshot")
+        })?;
         if let Some(fill) = status.fill {
-            let vm = state.spec_of::<Volume>(*id).and_then(|it| state.compute.vms.get(&it.vm?)?.node());
+            let vm =
+                state.spec_of::<Volume>(*id).and_then(|volume| state.compute.vms.get(&volume.vm?)?.node());
             let is_exclusive =
-                vm.or(status.server).is_none() && head.is_none_or(|it| Some(it.node) == fill.node);
+                vm.or(status.server).is_none() && head.is_none_or(|head| Some(head.node) == fill.node);
             let is_running = state.operations.running.contains_key(&fill.operation);
             ensure(is_exclusive && is_running, || {
                 format!("volume {id} is filled while in use, or by no operation")
@@ -337,7 +340,9 @@ fn apps_are_sound(state: &State) -> Verdict {
     for (id, status) in &state.apps.statuses {
         let of_instances = status.instances.values().map(|instance| instance.release);
         let mut releases = status.live.into_iter().chain(status.next).chain(of_instances);
-        ensure(releases.all(|it| status.releases.contains_key(&it)), || format!("app {id} lacks a release"))?;
+        ensure(releases.all(|release| status.releases.contains_key(&release)), || {
+            format!("app {id} lacks a release")
+        })?;
         let mut ports = status.instances.values().filter_map(|instance| instance.port);
         let has_ports = ports.all(|id| state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }));
         ensure(has_ports, || format!("an instance of app {id} has lost its port"))?;
@@ -349,7 +354,9 @@ fn trash_is_sound(state: &State) -> Verdict {
     for entry in state.trash() {
         let key = entry.key();
         let is_attached = entry.made_for.is_some()
-            || state.spec_of::<Volume>(key.id).is_some_and(|it| key.kind == Kind::Volume && it.vm.is_some());
+            || state
+                .spec_of::<Volume>(key.id)
+                .is_some_and(|volume| key.kind == Kind::Volume && volume.vm.is_some());
         ensure(!is_attached && !entry.is_protected, || format!("{key} is in the trash and in use"))?;
         let has_images = entry.images().all(|image| state.compute.images.contains_key(&image));
         ensure(has_images, || format!("{key} is in the trash without its image"))?;
@@ -362,7 +369,7 @@ fn trash_is_sound(state: &State) -> Verdict {
         .compute
         .images
         .values()
-        .find(|it| it.is_deleted && !it.is_archive && !state.is_image_used(it.id));
+        .find(|image| image.is_deleted && !image.is_archive && !state.is_image_used(image.id));
     ensure(unused.is_none(), || format!("a deleted image is kept for nothing: {unused:?}"))
 }
 
@@ -394,7 +401,7 @@ fn holdings_are_whole(state: &State) -> Verdict {
 fn evictions_are_sound(state: &State) -> Verdict {
     state.evictions.values().try_for_each(|eviction| {
         // An undo can grant a head by deleting a VM, and end it by deleting the volume. No other head may then share its epoch.
-        let has_no_head = |id| state.storage.volumes.get(&id).is_none_or(|it| it.head.is_none());
+        let has_no_head = |id| state.storage.volumes.get(&id).is_none_or(|volume| volume.head.is_none());
         let is_transient = matches!(eviction.unit, Unit::Head(id) if has_no_head(id));
         let past = eviction.epoch.0 < state.index || eviction.epoch.0 == state.index && is_transient;
         ensure(past, || format!("eviction of {} has an epoch of the future", eviction.unit))

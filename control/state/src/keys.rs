@@ -46,7 +46,7 @@ impl State {
     pub fn projects_without_key(&self) -> BTreeSet<ProjectId> {
         let stored = [Kind::Volume, Kind::Database, Kind::BackupSchedule]
             .into_iter()
-            .flat_map(|it| self.resources_and_trash_of(it));
+            .flat_map(|kind| self.resources_and_trash_of(kind));
         let projects =
             stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
         // An iSCSI export also needs its project's key, from which its password is derived.
@@ -75,15 +75,17 @@ impl State {
             of_vms.chain(of_trash).chain(of_volumes).filter_map(|stores| stores.tpm.inherited_from);
         ids.extend(former_vms.map(|vm| ResourceId(vm.0)));
 
-        ids.extend(self.operations.all().flat_map(|it| it.fetched.iter().copied()));
+        ids.extend(self.operations.all().flat_map(|operation| operation.fetched.iter().copied()));
         for kind in [Kind::Volume, Kind::Database, Kind::App, Kind::IscsiExport] {
             for resource in self.resources_and_trash_of(kind) {
                 if is_encrypted(resource) || matches!(kind, Kind::App | Kind::IscsiExport) {
                     ids.push(resource.id);
                 }
-                ids.extend(resource.trashed.iter().flat_map(|it| &it.vm).map(|vm| ResourceId(vm.id.0)));
+                ids.extend(
+                    resource.trashed.iter().flat_map(|trashed| &trashed.vm).map(|vm| ResourceId(vm.id.0)),
+                );
                 if let Spec::Database(database) = &resource.spec {
-                    ids.extend(database.from.as_ref().map(|it| it.of));
+                    ids.extend(database.from.as_ref().map(|from| from.of));
                     ids.push(fetched_id(resource.id));
                 }
             }
@@ -94,7 +96,8 @@ impl State {
     /// Whether too few members would hold a share of the city's secret without this node.
     pub fn needs_share_of(&self, node: NodeId) -> bool {
         self.keys.dealing.as_ref().is_some_and(|dealing| {
-            let others = dealing.holders.keys().filter(|it| **it != node && self.nodes.contains_key(*it));
+            let others =
+                dealing.holders.keys().filter(|holder| **holder != node && self.nodes.contains_key(*holder));
             dealing.holders.contains_key(&node) && others.count() < usize::from(dealing.threshold)
         })
     }

@@ -61,14 +61,16 @@ impl State {
         let upgrades = self.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
         // Ignore an upgrade that ended before it installed packages, because it would hide an earlier upgrade
         // that may still roll back.
-        let relevant = upgrades.filter(|it| {
-            it.is_published || matches!(it.phase, OperationPhase::Running | OperationPhase::Succeeded)
+        let relevant = upgrades.filter(|operation| {
+            operation.is_published
+                || matches!(operation.phase, OperationPhase::Running | OperationPhase::Succeeded)
         });
-        relevant.max_by_key(|it| it.epoch).is_some_and(|it| {
+        relevant.max_by_key(|operation| operation.epoch).is_some_and(|upgrade| {
             // A server that was down when the upgrade failed stays drained, and rolls its packages back when it returns.
-            let absent = it.drained.as_ref().and_then(|it| self.nodes.get(&it.node));
-            let is_recent = it.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
-            it.phase != OperationPhase::Succeeded && (is_recent || absent.is_some_and(|it| it.draining))
+            let absent = upgrade.drained.as_ref().and_then(|drained| self.nodes.get(&drained.node));
+            let is_recent = upgrade.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
+            upgrade.phase != OperationPhase::Succeeded
+                && (is_recent || absent.is_some_and(|node| node.draining))
         })
     }
 

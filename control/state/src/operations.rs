@@ -30,12 +30,12 @@ impl OperationTables {
     }
 
     pub fn running_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Operation>> {
-        self.running.values().filter(move |it| it.runner == node)
+        self.running.values().filter(move |operation| operation.runner == node)
     }
 
     /// A running operation that conflicts with this work, if any.
     pub fn rival_of(&self, work: &Work) -> Option<&Arc<Operation>> {
-        self.running.values().find(|it| it.work.conflicts_with(work))
+        self.running.values().find(|operation| operation.work.conflicts_with(work))
     }
 
     /// The running operation that creates this database from the backups of another one.
@@ -63,7 +63,11 @@ impl OperationTables {
     /// Forgets a project's operations: the records hold names, which must not outlast their project.
     pub(crate) fn forget_project(&mut self, project: ProjectId) {
         for table in [&mut self.running, &mut self.ended] {
-            *table = table.clone().into_iter().filter(|(_, it)| it.work.project() != Some(project)).collect();
+            *table = table
+                .clone()
+                .into_iter()
+                .filter(|(_, operation)| operation.work.project() != Some(project))
+                .collect();
         }
     }
 }
@@ -72,7 +76,7 @@ impl State {
     /// Whether the data rules let a node read the work's source and store its result, and the node reaches the work's backup target.
     pub fn may_run(&self, work: &Work, node: &Node) -> bool {
         if let Work::Workflow(Workflow { target: Some(target), .. }) = work
-            && !self.backups.targets.get(target).is_some_and(|it| it.is_reached_by(node.id))
+            && !self.backups.targets.get(target).is_some_and(|target| target.is_reached_by(node.id))
         {
             return false;
         }
@@ -81,7 +85,7 @@ impl State {
             Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,
         };
         let project = work.project().or_else(|| self.project_of(work.subject()));
-        project.and_then(|it| feasibility::ban_of_new_image(self, it, visibility, node)).is_none()
+        project.and_then(|project| feasibility::ban_of_new_image(self, project, visibility, node)).is_none()
             && work.source().is_none_or(|source| self.forbids_transit(source, node, self.time).is_none())
     }
 }

@@ -101,11 +101,11 @@ impl State {
         // Prune before inserting, so that the new entry, which has the highest number, is never the one
         // removed.
         if register.len() >= OUTSIDE_COPIES_MAX {
-            let ended = register.iter().find_map(|(number, it)| Some((*number, it.end.as_ref()?.at)));
+            let ended = register.iter().find_map(|(number, copy)| Some((*number, copy.end.as_ref()?.at)));
             let export = || {
                 let mut exports =
-                    register.iter().filter(|(_, it)| matches!(it.place, CopyPlace::Export { .. }));
-                exports.next().map(|(number, it)| (*number, it.since))
+                    register.iter().filter(|(_, copy)| matches!(copy.place, CopyPlace::Export { .. }));
+                exports.next().map(|(number, copy)| (*number, copy.since))
             };
             if let Some((oldest, at)) = ended.or_else(export) {
                 register.remove(&oldest);
@@ -117,7 +117,7 @@ impl State {
 
     fn with_name(&self, project: Option<ProjectId>) -> Option<(ProjectId, Name)> {
         let project = project?;
-        let known = self.tenancy.projects.get(&project).map(|it| it.name.clone());
+        let known = self.tenancy.projects.get(&project).map(|project| project.name.clone());
         Some((project, known.or_else(|| Name::new(project.to_string()).ok())?))
     }
 
@@ -126,10 +126,10 @@ impl State {
     pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
         let (content, parts) = (CopyContent::Object(subject), self.parts_of_copy(subject));
         let class = self.class_of_parts(&parts);
-        let is_same = |it: &OutsideCopy| {
-            (it.content, &it.place, it.country, it.class) == (content, &place, country, class)
+        let is_same = |copy: &OutsideCopy| {
+            (copy.content, &copy.place, copy.country, copy.class) == (content, &place, country, class)
         };
-        if self.outside_copies().any(|(_, it)| is_same(it)) {
+        if self.outside_copies().any(|(_, copy)| is_same(copy)) {
             return;
         }
         let Some(name) = self.name_of(subject).cloned() else { return };
@@ -201,9 +201,11 @@ impl State {
                 Holding::Unit(Unit::Head(_)) => {}
                 Holding::VolumeBackup(volume) => {
                     let schedules = self.resources_of(Kind::BackupSchedule);
-                    let schedules = schedules.filter_map(|it| self.spec_of::<BackupSchedule>(it.id));
-                    let folders =
-                        schedules.filter(|it| it.volumes.contains_key(&volume)).map(|it| it.folder.clone());
+                    let schedules =
+                        schedules.filter_map(|schedule| self.spec_of::<BackupSchedule>(schedule.id));
+                    let folders = schedules
+                        .filter(|schedule| schedule.volumes.contains_key(&volume))
+                        .map(|schedule| schedule.folder.clone());
                     for path in folders.collect::<std::collections::BTreeSet<_>>() {
                         self.leave_behind(node, holding, |name| CopyPlace::Folder { node, name, path });
                     }
@@ -264,7 +266,7 @@ impl State {
         let country = self.nodes.get(&node).map(|known| known.profile.country);
         let there = self
             .outside_copies()
-            .filter(|(_, it)| matches!(it.place, CopyPlace::Server { node: at, .. } if at == node));
+            .filter(|(_, copy)| matches!(copy.place, CopyPlace::Server { node: at, .. } if at == node));
         for (number, copy) in there.map(|(number, copy)| (number, copy.clone())).collect::<Vec<_>>() {
             self.end_outside(number, None);
             self.add_outside(OutsideCopy { country, since: self.time, ..copy });

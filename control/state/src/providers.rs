@@ -14,11 +14,11 @@ use crate::State;
 
 impl State {
     pub fn providers(&self) -> impl Iterator<Item = (&Name, &Provider)> {
-        self.city.iter().flat_map(|city| &city.providers).map(|(name, it)| (name, &**it))
+        self.city.iter().flat_map(|city| &city.providers).map(|(name, provider)| (name, &**provider))
     }
 
     pub fn provider(&self, name: &Name) -> Option<&Provider> {
-        self.city.as_ref()?.providers.get(name).map(|it| &**it)
+        self.city.as_ref()?.providers.get(name).map(|provider| &**provider)
     }
 
     pub fn provider_of(&self, user: &User) -> Option<&Provider> {
@@ -32,7 +32,7 @@ impl State {
 
     pub fn user_of_account(&self, account: &ExternalAccount) -> Option<&User> {
         let mut users = self.users_of_provider(&account.provider).into_iter();
-        users.find(|(_, it)| it.subject == account.subject).map(|(user, _)| user)
+        users.find(|(_, external)| external.subject == account.subject).map(|(user, _)| user)
     }
 
     /// The users of an account. It has several if its directory was added under several names.
@@ -84,7 +84,7 @@ impl State {
         account: &ExternalAccount,
     ) -> (BTreeSet<CityRole>, BTreeMap<ProjectId, ProjectRole>) {
         let (mut city_roles, mut grants) = (BTreeSet::new(), BTreeMap::new());
-        let mapping = self.provider(&account.provider).into_iter().flat_map(|it| &it.roles);
+        let mapping = self.provider(&account.provider).into_iter().flat_map(|provider| &provider.roles);
         for (_, role) in mapping.filter(|(group, _)| account.groups.contains(group)) {
             match *role {
                 MappedRole::City(role) => {
@@ -102,25 +102,26 @@ impl State {
 
     /// Whether the city requires a TOTP code for the user's logins.
     pub fn requires_totp_of(&self, user: &User) -> bool {
-        self.settings.requires_second_factor && !self.provider_of(user).is_some_and(|it| it.has_second_factor)
+        self.settings.requires_second_factor
+            && !self.provider_of(user).is_some_and(|provider| provider.has_second_factor)
     }
 
     /// All of a provider's settings except the secret, as `key=value`. Approvals store these texts, so they
     /// must stay stable.
-    pub fn provider_settings(&self, it: &Provider) -> Vec<String> {
-        let ca = (!it.ca.is_empty()).then(|| Digest(Sha256::digest(&it.ca).into()).to_string());
+    pub fn provider_settings(&self, provider: &Provider) -> Vec<String> {
+        let ca = (!provider.ca.is_empty()).then(|| Digest(Sha256::digest(&provider.ca).into()).to_string());
         let settings = [
-            ("urls", it.urls.join(",")),
+            ("urls", provider.urls.join(",")),
             ("ca", ca.unwrap_or_default()),
-            ("account", it.account.clone()),
-            ("base", it.base.clone()),
-            ("group_base", it.group_base.clone()),
-            ("user_filter", it.user_filter.clone()),
-            ("groups_claim", it.groups_claim.clone()),
-            ("console_url", it.console_url.clone()),
-            ("has_second_factor", it.has_second_factor.to_string()),
+            ("account", provider.account.clone()),
+            ("base", provider.base.clone()),
+            ("group_base", provider.group_base.clone()),
+            ("user_filter", provider.user_filter.clone()),
+            ("groups_claim", provider.groups_claim.clone()),
+            ("console_url", provider.console_url.clone()),
+            ("has_second_factor", provider.has_second_factor.to_string()),
         ];
-        let roles = it.roles.iter().map(|(group, role)| match *role {
+        let roles = provider.roles.iter().map(|(group, role)| match *role {
             MappedRole::City(role) => format!("group:{group}={role:?}"),
             MappedRole::Project(id, role) => {
                 let name = self.name_of(Subject::Project(id)).map_or("", Name::as_str);

@@ -274,14 +274,14 @@ impl State {
         let of = |id: u128| (image, ResourceId::from_u128(id));
         let ids = self.derived.resources.volumes_from.range(of(0)..=of(u128::MAX));
         ids.filter_map(|(_, id)| {
-            self.resources.get(&ResourceKey { kind: Kind::Volume, id: *id }).map(|it| &**it)
+            self.resources.get(&ResourceKey { kind: Kind::Volume, id: *id }).map(|resource| &**resource)
         })
     }
 
     pub fn is_image_used(&self, image: ImageId) -> bool {
         self.derived.image_users.contains_key(&image)
             || self.volumes_from(image).next().is_some()
-            || self.storage.volumes.values().any(|it| it.former_image == Some(image))
+            || self.storage.volumes.values().any(|volume| volume.former_image == Some(image))
     }
 
     /// The project's own images and the city's public ones.

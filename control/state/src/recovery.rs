@@ -17,7 +17,7 @@ impl State {
     pub fn images_to_back_up(&self, project: Option<ProjectId>) -> impl Iterator<Item = &Image> {
         let used = self.archives_in_use();
         self.compute.images.values().filter(move |image| {
-            image.owner().filter(|it| self.tenancy.projects.contains_key(it)) == project
+            image.owner().filter(|owner| self.tenancy.projects.contains_key(owner)) == project
                 && image.pending.is_none()
                 && self.restorer_of(Subject::Image(image.id)).is_none()
                 && (!image.is_archive || used.contains(&image.id))
@@ -35,8 +35,11 @@ impl State {
     pub fn awaited_data(&self, release: &Release) -> Option<Message> {
         let template = &release.template;
         let shares = template.shares().filter(|id| self.volume_awaits_data(*id));
-        let databases =
-            template.databases.values().map(|it| it.database).filter(|id| self.database_awaits_data(*id));
+        let databases = template
+            .databases
+            .values()
+            .map(|database| database.database)
+            .filter(|id| self.database_awaits_data(*id));
         let mut keys = shares
             .map(|id| ResourceKey { kind: Kind::Volume, id })
             .chain(databases.map(|id| ResourceKey { kind: Kind::Database, id }));
@@ -44,7 +47,7 @@ impl State {
             return Some(message::app_awaits_data(key.kind.word(), self.name_of(Subject::Resource(key))?));
         }
         let archives = [release.code.unwrap_or(template.package)].into_iter().chain(release.root);
-        let lost = archives.filter_map(|id| self.compute.images.get(&id)).find(|it| it.is_lost())?;
+        let lost = archives.filter_map(|id| self.compute.images.get(&id)).find(|image| image.is_lost())?;
         Some(message::app_awaits_archive(&lost.name))
     }
 

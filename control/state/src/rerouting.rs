@@ -31,7 +31,7 @@ impl State {
         let Spec::AppSettings(after) = after else { return None };
         let mut changes = self.reroutings(self.app_settings(), after);
         changes.truncate(CHANGES_MAX);
-        for text in changes.iter_mut().flat_map(|it| it.parameters.values_mut()) {
+        for text in changes.iter_mut().flat_map(|change| change.parameters.values_mut()) {
             let end = (0..=MESSAGE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at));
             text.truncate(end.unwrap_or(0));
         }
@@ -42,13 +42,14 @@ impl State {
     pub fn reroutings(&self, before: &AppSettings, after: &AppSettings) -> Vec<Message> {
         let mut changes = Vec::new();
         if before.mail != after.mail {
-            changes.push(after.mail.as_ref().map_or_else(message::remove_mail_relay, |it| {
-                message::set_mail_relay(without_login(&it.url), &it.sender)
+            changes.push(after.mail.as_ref().map_or_else(message::remove_mail_relay, |mail| {
+                message::set_mail_relay(without_login(&mail.url), &mail.sender)
             }));
-            let oauth = after.mail.iter().flat_map(|it| &it.oauth);
-            changes
-                .extend(oauth.map(|it| message::set_mail_oauth(without_login(&it.token_url), &it.client_id)));
-            let authority = after.mail.as_ref().and_then(|it| it.authority.as_deref());
+            let oauth = after.mail.iter().flat_map(|mail| &mail.oauth);
+            changes.extend(
+                oauth.map(|oauth| message::set_mail_oauth(without_login(&oauth.token_url), &oauth.client_id)),
+            );
+            let authority = after.mail.as_ref().and_then(|mail| mail.authority.as_deref());
             changes.extend(authority.map(digest_of).map(message::trust_mail_authority));
         }
         if before.outbound_proxy != after.outbound_proxy {
@@ -70,7 +71,8 @@ impl State {
         }
         // Compare by digest, because each upload has another id and an approval must also cover the repeated
         // command.
-        let content = |root: &AddedRoot| self.compute.images.get(&root.archive).map(|it| it.content.digest);
+        let content =
+            |root: &AddedRoot| self.compute.images.get(&root.archive).map(|image| image.content.digest);
         for name in before.roots.keys().chain(after.roots.keys()).collect::<BTreeSet<&Name>>() {
             match (before.roots.get(name).map(content), after.roots.get(name).map(content)) {
                 (old, new) if old == new => {}

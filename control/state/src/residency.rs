@@ -63,7 +63,7 @@ impl State {
     /// The owner and data class of an image. An image that all projects may read has the class `Public`,
     /// unless it declares another class or came from another city with one.
     fn image_part(&self, id: ImageId) -> Option<Part> {
-        let image = self.compute.images.get(&id).filter(|it| !it.is_built_root())?;
+        let image = self.compute.images.get(&id).filter(|image| !image.is_built_root())?;
         let is_public = image.visibility == Visibility::Public;
         let class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
         let least = self.compute.origins.get(&id).and_then(|origin| origin.class);
@@ -82,7 +82,7 @@ impl State {
 
     fn parts_of_volume(&self, id: ResourceId) -> Vec<Part> {
         let resource = self.resources.get(&ResourceKey { kind: Kind::Volume, id });
-        let known = resource.and_then(|it| it.project).zip(self.spec_of::<Volume>(id));
+        let known = resource.and_then(|resource| resource.project).zip(self.spec_of::<Volume>(id));
         known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
     }
 
@@ -290,11 +290,11 @@ impl State {
             LegalBasis::Eea | LegalBasis::Adequacy { ends: None } | LegalBasis::None => None,
         });
         let ending = ending.filter(|(_, ends)| *ends > now && ends.since_ms(now) <= WARNING_MS);
-        let is_there = |at: Location, it: &Misplaced| {
-            self.nodes.get(&it.node).is_some_and(|node| self.location(node) == at)
+        let is_there = |at: Location, misplaced: &Misplaced| {
+            self.nodes.get(&misplaced.node).is_some_and(|node| self.location(node) == at)
         };
         let affected = ending.map(|(at, ends)| {
-            let then = self.misplaced(ends).into_iter().filter(|it| is_there(at, it));
+            let then = self.misplaced(ends).into_iter().filter(|misplaced| is_there(at, misplaced));
             (at, then.collect::<Vec<_>>())
         });
         affected.filter(|(_, affected)| !affected.is_empty()).collect()
@@ -342,8 +342,9 @@ impl State {
         let kinds = [Holding::VolumeBackup(volume), Holding::Unit(Unit::Replica(volume))];
         let keys = kinds.iter().flat_map(|kind| self.nodes.keys().map(|node| (*node, *kind)));
         let current = keys.filter_map(|key| self.residency.holdings.get(&key));
-        let past = self.residency.past_holdings.iter().rev().filter(|it| kinds.contains(&it.holding));
-        current.chain(past.map(|it| &it.held)).next().filter(|_| self.level >= Level::FOURTH)
+        let past =
+            self.residency.past_holdings.iter().rev().filter(|holding| kinds.contains(&holding.holding));
+        current.chain(past.map(|holding| &holding.held)).next().filter(|_| self.level >= Level::FOURTH)
     }
 
     fn owner_of(&self, holding: Holding) -> Option<(Option<ProjectId>, Name)> {
@@ -388,11 +389,11 @@ impl State {
         if let Holding::Unit(unit @ Unit::Instance(_)) = holding {
             let past = &mut self.residency.past_holdings;
             let mut recent =
-                past.iter().rev().take_while(|it| until.since_ms(it.until) <= INSTANCES_JOINED_MS);
-            let back = recent.position(|it| {
-                matches!(it.holding, Holding::Unit(other) if other.subject() == unit.subject())
-                    && (it.node, &it.location) == (node, &location)
-                    && Held { since: held.since, ..it.held.clone() } == held
+                past.iter().rev().take_while(|holding| until.since_ms(holding.until) <= INSTANCES_JOINED_MS);
+            let back = recent.position(|holding| {
+                matches!(holding.holding, Holding::Unit(other) if other.subject() == unit.subject())
+                    && (holding.node, &holding.location) == (node, &location)
+                    && Held { since: held.since, ..holding.held.clone() } == held
             });
             if let Some(at) = back.map(|back| past.len() - 1 - back) {
                 held.since = held.since.min(past.remove(at).held.since);
@@ -408,15 +409,16 @@ impl State {
         });
         while self.residency.past_holdings.len() > PAST_HOLDINGS_MAX {
             let forgotten = self.residency.past_holdings.pop_front();
-            self.residency.holdings_known_from = forgotten.map_or(self.time, |it| it.until);
+            self.residency.holdings_known_from = forgotten.map_or(self.time, |holding| holding.until);
         }
     }
 
     /// Records that the server has moved to another location, with all its holdings.
     pub(crate) fn relocate(&mut self, node: NodeId, change: impl FnOnce(&mut Self)) {
         let holdings: Vec<Holding> = self.holdings_on(node).map(|(holding, _)| holding).collect();
-        let entries =
-            holdings.iter().filter_map(|it| Some((*it, self.residency.holdings.get(&(node, *it))?.clone())));
+        let entries = holdings
+            .iter()
+            .filter_map(|holding| Some((*holding, self.residency.holdings.get(&(node, *holding))?.clone())));
         let entries: Vec<(Holding, Held)> = entries.collect();
         holdings.into_iter().for_each(|holding| self.end_holding(holding, node));
         change(self);
@@ -439,7 +441,10 @@ impl State {
             image.replicas.keys().map(|node| (*node, Holding::Image(image.id), image.created_at))
         });
         // VMs are the only units at the first format level, so only their evictions remain to be added.
-        let leaving = self.evictions.values().map(|it| (it.node, Holding::Unit(it.unit), it.since));
+        let leaving = self
+            .evictions
+            .values()
+            .map(|eviction| (eviction.node, Holding::Unit(eviction.unit), eviction.since));
         let all: Vec<_> = nodes.chain(vms).chain(images).chain(leaving).collect();
         all.into_iter().for_each(|(node, holding, since)| self.hold_since(holding, node, since));
     }

@@ -57,7 +57,7 @@ impl State {
         };
         if is_retired
             && self.name_of(subject).is_none()
-            && !fence.is_some_and(|it| self.repeats_import(it, subject))
+            && !fence.is_some_and(|fence| self.repeats_import(fence, subject))
         {
             Err(Rejection::IdTaken { subject })
         } else {
@@ -68,15 +68,16 @@ impl State {
     /// Whether a project import is recreating an object that was deleted when an earlier import into that project
     /// failed, and whose data no server still has. The id must be reused, because a guest finds its disks by their ids.
     fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
-        let Some(own) =
-            self.operations.get(fence.operation).filter(|it| it.work.undo() == Undo::AllAndFreeIds)
+        let Some(own) = self
+            .operations
+            .get(fence.operation)
+            .filter(|operation| operation.work.undo() == Undo::AllAndFreeIds)
         else {
             return false;
         };
-        self.operations
-            .all()
-            .any(|it| it.work.project() == own.work.project() && it.undone.contains(&subject))
-            && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
+        self.operations.all().any(|operation| {
+            operation.work.project() == own.work.project() && operation.undone.contains(&subject)
+        }) && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
     }
 
     /// Records the objects that these events have deleted.

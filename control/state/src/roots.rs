@@ -55,8 +55,8 @@ impl State {
         let added = self.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
         let built = || Some(self.apps.roots.get(root)?.revision?.archive);
         // Ignore an archive that is lost, as after the city was restored from a backup.
-        let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|it| !it.is_lost());
-        added.map(|it| it.archive).or_else(|| built().filter(is_stored))
+        let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|image| !image.is_lost());
+        added.map(|root| root.archive).or_else(|| built().filter(is_stored))
     }
 
     pub fn root_digest(&self, root: &RootSpec) -> Option<Digest> {
@@ -80,7 +80,8 @@ impl State {
         match recipe.software {
             Software::Language(_) => node.app_support.has_language(recipe),
             Software::Engine(engine) => {
-                let has_version = self.engine_on(node.id, engine).is_some_and(|it| recipe.has_version(it));
+                let has_version =
+                    self.engine_on(node.id, engine).is_some_and(|version| recipe.has_version(version));
                 has_version && node.app_support.is_of(recipe.suite)
             }
         }
@@ -107,22 +108,26 @@ impl State {
         }
         for resource in self.resources_and_trash_of(Kind::Database) {
             let Some(database) = Database::of(&resource.spec) else { continue };
-            let upgrade = self.storage.databases.get(&resource.id).and_then(|it| it.upgrade_in_progress());
+            let upgrade =
+                self.storage.databases.get(&resource.id).and_then(|status| status.upgrade_in_progress());
             let is_retained = |until: Timestamp| self.time.since_ms(until) < BACKUP_RETENTION_MS;
-            let periods = database.periods().into_iter().filter(|(_, it)| it.until.is_none_or(is_retained));
+            let periods =
+                database.periods().into_iter().filter(|(_, period)| period.until.is_none_or(is_retained));
             let versions = periods.map(|(version, _)| (version, resource.created_at));
-            uses.extend(versions.chain(upgrade.map(|it| (it.to.as_str(), it.since))).filter_map(
-                |(version, since)| {
-                    Some(RootUse { root: database.engine.recipe(version)?.into(), program: None, since })
-                },
-            ));
+            uses.extend(
+                versions.chain(upgrade.map(|upgrade| (upgrade.to.as_str(), upgrade.since))).filter_map(
+                    |(version, since)| {
+                        Some(RootUse { root: database.engine.recipe(version)?.into(), program: None, since })
+                    },
+                ),
+            );
         }
         uses
     }
 
     /// The root file systems of live and next releases, of databases, and of their backups.
     pub fn roots_in_use(&self) -> BTreeSet<RootSpec> {
-        self.root_uses().into_iter().map(|it| it.root).collect()
+        self.root_uses().into_iter().map(|usage| usage.root).collect()
     }
 
     /// Whether the city has to build this root file system, or keep its build up to date.
@@ -135,14 +140,18 @@ impl State {
             Some(program) => !node.app_support.serves(program),
             None => self.storage.engines.contains_key(&node.id) && !self.node_has(node, recipe),
         };
-        self.apps.roots.get(&used.root).is_some_and(|it| it.revision.is_some())
+        self.apps.roots.get(&used.root).is_some_and(|root| root.revision.is_some())
             || self.settings.update_request(now).is_some()
             || self.sandbox_nodes().any(lacks_it)
     }
 
     /// The root file systems that are in use, and that the city must build or keep up to date.
     pub fn roots_to_build(&self, now: Timestamp) -> BTreeSet<RootSpec> {
-        self.root_uses().into_iter().filter(|it| self.is_city_built(it, now)).map(|it| it.root).collect()
+        self.root_uses()
+            .into_iter()
+            .filter(|usage| self.is_city_built(usage, now))
+            .map(|usage| usage.root)
+            .collect()
     }
 
     /// The root file systems that are due for a build or an update check. Those that were never built come first.
@@ -152,13 +161,15 @@ impl State {
             let Some(known) = self.apps.roots.get(&used.root) else { return true };
             let is_missing = self.root_archive(&used.root).is_none();
             let is_old = known.checked_at < requested || now.since_ms(known.checked_at) >= CHECK_INTERVAL_MS;
-            let may_retry = known.failure.as_ref().is_none_or(|it| {
-                it.at < requested.max(used.since) || now.since_ms(it.at) >= RETRY.pause_ms(it.count)
+            let may_retry = known.failure.as_ref().is_none_or(|failure| {
+                failure.at < requested.max(used.since)
+                    || now.since_ms(failure.at) >= RETRY.pause_ms(failure.count)
             });
             (is_missing || is_old) && may_retry
         };
-        let uses = self.root_uses().into_iter().filter(|it| self.is_city_built(it, now) && is_due(it));
-        let mut due: Vec<RootSpec> = uses.map(|it| it.root).collect();
+        let uses =
+            self.root_uses().into_iter().filter(|usage| self.is_city_built(usage, now) && is_due(usage));
+        let mut due: Vec<RootSpec> = uses.map(|usage| usage.root).collect();
         due.sort_by_cached_key(|root| (self.root_archive(root).is_some(), root.clone()));
         due.dedup();
         due
@@ -169,7 +180,12 @@ impl State {
         let able = self.nodes_up().filter(|node| node.app_support.builds_roots);
         let (draining, staying): (Vec<&Node>, Vec<&Node>) = able.partition(|node| node.draining);
         let builders = if staying.is_empty() { draining } else { staying };
-        let failures = self.apps.roots.get(root).and_then(|it| it.failure.as_ref()).map_or(0, |it| it.count);
+        let failures = self
+            .apps
+            .roots
+            .get(root)
+            .and_then(|root| root.failure.as_ref())
+            .map_or(0, |failure| failure.count);
         builders.get((failures as usize).checked_rem(builders.len())?).copied()
     }
 
@@ -179,8 +195,8 @@ impl State {
         if self.root_archive(root).is_some() {
             return None;
         }
-        let failure = self.apps.roots.get(root).and_then(|it| it.failure.as_ref());
-        match failure.filter(|it| it.at >= since) {
+        let failure = self.apps.roots.get(root).and_then(|root| root.failure.as_ref());
+        match failure.filter(|failure| failure.at >= since) {
             Some(RootFailure { why, .. }) => Some(message::runtime_build_failed(root, why)),
             None if self.builder_of(root).is_none() => Some(message::runtime_lacks_builder(root)),
             None => None,
@@ -190,7 +206,8 @@ impl State {
     /// The root file system that the city has yet to build before any node can start the application's next release.
     pub fn awaited_root(&self, app: AppRecord<'_>) -> Option<RootSpec> {
         let program = &app.status.releases.get(&app.status.next?)?.template.program;
-        let root = program.root_spec().filter(|it| it.recipe().is_some() && self.level >= Level::FOURTH)?;
+        let root =
+            program.root_spec().filter(|spec| spec.recipe().is_some() && self.level >= Level::FOURTH)?;
         let home = app.spec.template.local_share().and_then(|share| self.server_of(share));
         let mut nodes = self.nodes_up().filter(|node| home.is_none_or(|home| home == node.id));
         let serves = |node: &Node| node.app_support.serves(program);
@@ -203,14 +220,16 @@ impl State {
 
     /// Whether an instance of the live release runs code that has been updated since it started.
     pub fn is_app_outdated(&self, app: AppRecord<'_>) -> bool {
-        let Some((number, live)) = app.status.live.and_then(|it| app.status.releases.get_key_value(&it))
+        let Some((number, live)) = app.status.live.and_then(|live| app.status.releases.get_key_value(&live))
         else {
             return false;
         };
         let newest = self.archive_for(&live.template.program);
         let is_outdated = |(epoch, instance): (Epoch, &Instance)| match newest {
             Some(newest) => instance.root() != Some(newest),
-            None => self.nodes.get(&instance.node).is_some_and(|it| it.app_support.outdated.contains(&epoch)),
+            None => {
+                self.nodes.get(&instance.node).is_some_and(|node| node.app_support.outdated.contains(&epoch))
+            }
         };
         live.template.program.runtime != Runtime::Oci && app.status.web_of(*number).any(is_outdated)
     }
@@ -236,25 +255,33 @@ impl State {
     ) -> Option<UpdateObstacle> {
         let newest = self.root_digest(&database.recipe().into()).filter(|_| !status.is_dormant)?;
         let members: Vec<&Member> = self.nodes_up().filter_map(|node| status.members.get(&node.id)).collect();
-        if members.iter().any(|it| it.health.refused_root == Some(newest)) {
+        if members.iter().any(|member| member.health.refused_root == Some(newest)) {
             return Some(UpdateObstacle::Refused);
         }
         let requested = self.settings.update_request(now)?;
         let is_recent = |member: &Member| now.since_ms(member.since.max(requested)) < RESTART_MS_MAX;
-        if members.iter().any(|it| it.phase == MemberPhase::Failing && !is_recent(it)) {
+        if members.iter().any(|member| member.phase == MemberPhase::Failing && !is_recent(member)) {
             return Some(UpdateObstacle::Failing);
         }
         let is_down = |member: &Member| matches!(member.phase, MemberPhase::Starting | MemberPhase::Failing);
-        members.iter().any(|it| is_down(it) && is_recent(it)).then_some(UpdateObstacle::Restarting)
+        members
+            .iter()
+            .any(|member| is_down(member) && is_recent(member))
+            .then_some(UpdateObstacle::Restarting)
     }
 
     /// Whether the archive must be copied to every node that runs sandboxes, because database members do not
     /// fetch archives themselves.
     pub fn is_archive_for_all(&self, archive: ImageId) -> bool {
-        let is_engine =
-            |name: &str| Recipe::named(name).is_some_and(|it| matches!(it.software, Software::Engine(_)));
+        let is_engine = |name: &str| {
+            Recipe::named(name).is_some_and(|recipe| matches!(recipe.software, Software::Engine(_)))
+        };
         let mut added = self.app_settings().roots.iter();
-        added.any(|(name, it)| it.archive == archive && is_engine(name.as_str()))
-            || self.apps.roots.values().any(|it| it.revision.is_some_and(|it| it.archive == archive))
+        added.any(|(name, root)| root.archive == archive && is_engine(name.as_str()))
+            || self
+                .apps
+                .roots
+                .values()
+                .any(|root| root.revision.is_some_and(|revision| revision.archive == archive))
     }
 }

@@ -17,8 +17,8 @@ use crate::State;
 impl State {
     /// The running restore or test restore that has created an object.
     pub fn restorer_of(&self, subject: Subject) -> Option<&Operation> {
-        let mut running = self.operations.running.values().map(|it| &**it);
-        running.find(|it| it.work.recreates() && it.created.contains(&subject))
+        let mut running = self.operations.running.values().map(|operation| &**operation);
+        running.find(|operation| operation.work.recreates() && operation.created.contains(&subject))
     }
 
     /// The test restore that created this temporary object, if any.
@@ -37,7 +37,7 @@ impl State {
     pub fn held_by_operation(&self, subject: Subject) -> Option<&Operation> {
         let is_workload = matches!(subject, Subject::Vm(_))
             || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
-        self.operations.running.values().map(|it| &**it).find(|it| {
+        self.operations.running.values().map(|operation| &**operation).find(|it| {
             let holds = it.work.recreates() && !it.work.is(OperationKind::BackupProof)
                 || it.work.is(OperationKind::ProjectImport) && is_workload;
             holds && !it.is_published && it.created.contains(&subject)
@@ -49,40 +49,46 @@ impl State {
         let running = self.operations.running.values();
         let proofs = running
             .filter(move |it| it.work.is(OperationKind::BackupProof) && it.work.project() == Some(project));
-        proofs.flat_map(|it| it.created.iter().copied()).filter(move |it| self.name_of(*it).is_some())
+        proofs
+            .flat_map(|proof| proof.created.iter().copied())
+            .filter(move |created| self.name_of(*created).is_some())
     }
 
     /// The settings for a backup of an item. Secrets are sealed.
     pub fn settings_to_back_up(&self, item: Subject) -> Option<SavedSettings> {
         let seeds: Vec<Subject> =
-            self.describe_backup(item, self.time)?.objects().map(|it| it.subject).collect();
+            self.describe_backup(item, self.time)?.objects().map(|object| object.subject).collect();
         let mut settings = self.saved_settings(self.project_of(item)?).around(&seeds, |_| true);
-        settings.objects.retain(|it| self.restorer_of(it.subject).is_none());
+        settings.objects.retain(|object| self.restorer_of(object.subject).is_none());
         Some(settings)
     }
 
     /// All objects of a project, without its trash and its backup schedules.
     pub fn saved_settings(&self, project: ProjectId) -> SavedSettings {
         let mut objects = Vec::from_iter(self.saved_project(project));
-        for it in self.tenancy.keypairs.values().filter(|it| it.project == project) {
-            objects.extend(
-                self.saved_record(Subject::Keypair(it.id), SavedSpec::Keypair(it.public_key.to_string())),
-            );
+        for keypair in self.tenancy.keypairs.values().filter(|keypair| keypair.project == project) {
+            objects.extend(self.saved_record(
+                Subject::Keypair(keypair.id),
+                SavedSpec::Keypair(keypair.public_key.to_string()),
+            ));
         }
         objects
-            .extend(self.vms_of(project).filter(|it| !it.is_deleting()).filter_map(|it| self.saved_vm(it)));
+            .extend(self.vms_of(project).filter(|vm| !vm.is_deleting()).filter_map(|vm| self.saved_vm(vm)));
         let mut archives = Vec::new();
-        for kind in Kind::ALL.into_iter().filter(|it| *it != Kind::BackupSchedule) {
-            for record in self.resources_in(project, kind).filter_map(|it| self.saved_resource(it)) {
+        for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::BackupSchedule) {
+            for record in
+                self.resources_in(project, kind).filter_map(|resource| self.saved_resource(resource))
+            {
                 if let SavedSpec::Resource(Spec::App(app)) = &record.spec {
                     archives.extend(record.code.into_iter().chain([app.template.package]));
                 }
                 objects.push(record);
             }
         }
-        let images = self.compute.images.values().filter(|it| it.project == project && it.pending.is_none());
-        let images = images.filter(|it| !it.is_deleted || archives.contains(&it.id));
-        objects.extend(images.filter_map(|it| self.saved_image(it)));
+        let images =
+            self.compute.images.values().filter(|image| image.project == project && image.pending.is_none());
+        let images = images.filter(|image| !image.is_deleted || archives.contains(&image.id));
+        objects.extend(images.filter_map(|image| self.saved_image(image)));
         SavedSettings { version: SETTINGS_VERSION, objects }
     }
 
@@ -90,8 +96,8 @@ impl State {
         Some(SavedRecord {
             subject,
             name: self.name_of(subject)?.clone(),
-            labels: self.tenancy.labels.get(&subject).map(|it| (**it).clone()).unwrap_or_default(),
-            annotations: self.tenancy.annotations.get(&subject).map(|it| (**it).clone()),
+            labels: self.tenancy.labels.get(&subject).map(|labels| (**labels).clone()).unwrap_or_default(),
+            annotations: self.tenancy.annotations.get(&subject).map(|labels| (**labels).clone()),
             class: self.residency.data_classes.get(&subject).copied(),
             is_protected: false,
             made_for: None,
@@ -110,8 +116,16 @@ impl State {
             resource_quotas: Kind::ALL.into_iter().filter_map(quota_of).collect(),
             egress: project.egress.clone(),
             trash_retention_s: project.trash_retention_s,
-            rules: self.residency.projects.get(&id).map(|it| it.next.as_ref().unwrap_or(&it.rules).clone()),
-            roles: tenancy.users.values().filter_map(|it| Some((it.id, *it.grants.get(&id)?))).collect(),
+            rules: self
+                .residency
+                .projects
+                .get(&id)
+                .map(|project| project.next.as_ref().unwrap_or(&project.rules).clone()),
+            roles: tenancy
+                .users
+                .values()
+                .filter_map(|user| Some((user.id, *user.grants.get(&id)?)))
+                .collect(),
             approvers: tenancy.approvers.get(&Some(id)).cloned(),
         };
         self.saved_record(Subject::Project(id), SavedSpec::Project(saved))
@@ -153,7 +167,7 @@ impl State {
             Spec::Port(_) if self.derived.instance_ports.contains_key(&resource.id) => return None,
             Spec::App(app) => {
                 let status = self.apps.statuses.get(&resource.id)?;
-                if let Some(live) = status.live.and_then(|it| status.releases.get(&it)) {
+                if let Some(live) = status.live.and_then(|live| status.releases.get(&live)) {
                     (app.template, code) = (live.template.clone(), live.code);
                 }
             }

@@ -43,7 +43,7 @@ impl State {
     /// The distinct secrets of a record that are not sealed, in the order of their first occurrence.
     pub fn clear_secrets_of(&self, holder: &SecretHolder) -> Vec<&[u8]> {
         let (all, mut seen) = (self.secrets_of(holder).map(|(_, all)| all), BTreeSet::new());
-        all.into_iter().flatten().filter(|it| secret::is_clear(it) && seen.insert(*it)).collect()
+        all.into_iter().flatten().filter(|value| secret::is_clear(value) && seen.insert(*value)).collect()
     }
 
     /// The records with a secret that is not sealed.
@@ -53,7 +53,7 @@ impl State {
         let vms = self.compute.vms.values().filter(|vm| secret::is_clear(&vm.spec.user_data));
         let users = self.tenancy.users.values().filter(|user| user.totp.is_some());
         let credentials = self.entries(EntryKind::Credential);
-        (resources.map(|it| SecretHolder::Resource(it.key())))
+        (resources.map(|resource| SecretHolder::Resource(resource.key())))
             .chain(vms.map(|vm| SecretHolder::Vm(vm.id)))
             .chain(self.providers().map(|(name, _)| SecretHolder::Provider(name.clone())))
             .chain(users.map(|user| SecretHolder::User(user.id)))
@@ -64,14 +64,14 @@ impl State {
     /// A version number that changes whenever a record may have received new cleartext secrets.
     pub fn secrets_basis(&self, holder: &SecretHolder) -> u64 {
         match holder {
-            SecretHolder::Resource(key) => self.resources.get(key).map_or(0, |it| it.generation),
+            SecretHolder::Resource(key) => self.resources.get(key).map_or(0, |resource| resource.generation),
             SecretHolder::Vm(id) => self.compute.vms.get(id).map_or(0, |vm| vm.generation),
-            SecretHolder::Provider(name) => self.provider(name).map_or(0, |it| it.version),
+            SecretHolder::Provider(name) => self.provider(name).map_or(0, |provider| provider.version),
             SecretHolder::User(id) => {
-                self.tenancy.users.get(id).map_or(0, |it| it.second_factor.enabled_at.0)
+                self.tenancy.users.get(id).map_or(0, |user| user.second_factor.enabled_at.0)
             }
             SecretHolder::Credential(id) => {
-                self.tenancy.directory.get(&EntryKind::Credential.key(id)).map_or(0, |it| it.version)
+                self.tenancy.directory.get(&EntryKind::Credential.key(id)).map_or(0, |entry| entry.version)
             }
         }
     }

@@ -11,8 +11,15 @@ impl State {
     /// does not exist or cannot be changed.
     pub fn tag(&self, subject: Subject) -> Option<u64> {
         let annotations = self.tenancy.annotations.get(&subject);
-        let written = annotations
-            .map(|it| number(&(&it.display_name, &it.description, &it.metadata, &it.tags, &it.attributes)));
+        let written = annotations.map(|annotations| {
+            number(&(
+                &annotations.display_name,
+                &annotations.description,
+                &annotations.metadata,
+                &annotations.tags,
+                &annotations.attributes,
+            ))
+        });
         Some(self.tag_without_annotations(subject)? ^ written.unwrap_or_default())
     }
 

@@ -38,7 +38,8 @@ impl State {
             Kind::App => self.parts_of_app(key.id),
             Kind::LoadBalancer => {
                 let found = self.resources.get(&key).zip(self.spec_of::<LoadBalancer>(key.id));
-                let members = found.into_iter().flat_map(|(it, balancer)| self.balanced_vms(it, balancer));
+                let members =
+                    found.into_iter().flat_map(|(resource, balancer)| self.balanced_vms(resource, balancer));
                 members.flat_map(|vm| self.parts_of_subject(Subject::Vm(vm.id))).collect()
             }
             Kind::BackupSchedule => self
@@ -52,7 +53,7 @@ impl State {
     fn parts_of_schedule(&self, project: Option<ProjectId>, schedule: &BackupSchedule) -> Vec<Part> {
         let volumes = self.volumes_to_save(project, schedule);
         let parts: Vec<Part> =
-            volumes.flat_map(|(it, _)| self.parts_of(Holding::VolumeBackup(it.id))).collect();
+            volumes.flat_map(|(resource, _)| self.parts_of(Holding::VolumeBackup(resource.id))).collect();
         if parts.is_empty() {
             project.map(|project| Part { project, class: None }).into_iter().collect()
         } else {
@@ -78,8 +79,8 @@ impl State {
 
     /// The applications and HTTP load balancers, whose logs the servers store.
     pub fn log_owners(&self) -> impl Iterator<Item = &Resource> {
-        let is_http = |it: &&Resource| {
-            matches!(it.spec, Spec::LoadBalancer(LoadBalancer { front: Front::Http(_), .. }))
+        let is_http = |resource: &&Resource| {
+            matches!(resource.spec, Spec::LoadBalancer(LoadBalancer { front: Front::Http(_), .. }))
         };
         self.resources_and_trash_of(Kind::App)
             .chain(self.resources_and_trash_of(Kind::LoadBalancer).filter(is_http))

@@ -52,7 +52,9 @@ impl State {
 
     /// The additional volumes that entered the trash with the VM of `entry`, and have not left it since.
     pub fn trashed_with(&self, entry: &Resource) -> Vec<&Resource> {
-        let deletion = |it: &Resource| (it.project, it.trashed.as_ref().map(|trashed| trashed.deleted_at));
+        let deletion = |resource: &Resource| {
+            (resource.project, resource.trashed.as_ref().map(|trashed| trashed.deleted_at))
+        };
         let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
         disks
             .filter(|disk| disk.is_deleted_with_vm)
@@ -89,7 +91,11 @@ impl State {
 
     /// All entries, in the order in which they expire.
     pub fn trash(&self) -> impl Iterator<Item = &Resource> {
-        self.derived.resources.trash.iter().filter_map(|(_, key)| self.resources.get(key).map(|it| &**it))
+        self.derived
+            .resources
+            .trash
+            .iter()
+            .filter_map(|(_, key)| self.resources.get(key).map(|resource| &**resource))
     }
 
     /// The entries of a project, the oldest first.
@@ -97,7 +103,7 @@ impl State {
         let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
         let entries = self.derived.resources.trash_of.range((project, Timestamp(0), least)..);
         let own = entries.take_while(move |(of, ..)| *of == project);
-        own.filter_map(|(.., key)| self.resources.get(key).map(|it| &**it))
+        own.filter_map(|(.., key)| self.resources.get(key).map(|resource| &**resource))
     }
 
     /// The images that hold what reverts and rebuilds have replaced on a volume, the oldest first.
@@ -113,7 +119,7 @@ impl State {
 
     /// The replicas that purging the trash would remove from a node.
     pub fn trash_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
-        self.deleted_on(node).filter(move |it| !self.is_needed_by_snapshot(it.entry.key()))
+        self.deleted_on(node).filter(move |deleted| !self.is_needed_by_snapshot(deleted.entry.key()))
     }
 
     /// A node's replicas and members of deleted volumes and databases, including replicas that are retained
@@ -121,7 +127,7 @@ impl State {
     pub(crate) fn deleted_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
         self.units_on(node).filter_map(move |unit| {
             let Subject::Resource(key) = unit.subject() else { return None };
-            let entry = self.resources.get(&key).filter(|it| it.is_trashed())?;
+            let entry = self.resources.get(&key).filter(|resource| resource.is_trashed())?;
             let (disk, takes) = match unit {
                 Unit::Replica(id) => (
                     self.storage.volumes.get(&id)?.replicas.get(&node)?.disk,

@@ -278,7 +278,9 @@ impl Document {
     /// Checks that each city signed the text that precedes its signature.
     fn check(&self, signer: &dyn Signatory) -> Result<(), TreatyError> {
         let check = |party: &Party, signed: Option<&Signed>, text: &str| {
-            let verified = signed.ok_or("it is missing".into()).and_then(|it| signer.verify(party, it, text));
+            let verified = signed
+                .ok_or("it is missing".into())
+                .and_then(|signature| signer.verify(party, signature, text));
             verified.map_err(|why| TreatyError::Signature { city: party.city.clone(), why })
         };
         let mut unsigned = Self { accepted: None, ..self.clone() };

@@ -21,7 +21,9 @@ impl State {
             Unit::Member(database) => {
                 return self.storage.databases.get(&database)?.members.get(&node).map(|member| member.epoch);
             }
-            Unit::Instance(key) => return self.instance(key).filter(|it| it.node == node).map(|_| key.epoch),
+            Unit::Instance(key) => {
+                return self.instance(key).filter(|instance| instance.node == node).map(|_| key.epoch);
+            }
         };
         placement.filter(|placement| placement.node == node).map(|placement| placement.epoch)
     }

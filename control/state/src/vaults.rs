@@ -24,7 +24,7 @@ impl State {
     /// The backup target that stores its backups in this partner city's vault, with the target's name.
     pub fn target_in(&self, partner: &Name) -> Option<(&Name, &BackupTarget)> {
         let location = TargetLocation::Partner { city: partner.clone() };
-        self.backups.targets.iter().find(|(_, it)| it.access.location == location)
+        self.backups.targets.iter().find(|(_, target)| target.access.location == location)
     }
 
     /// If a backup target's location is a partner city, returns that partner's name and vault.
@@ -74,7 +74,7 @@ impl State {
         if subject == Subject::City {
             return None;
         }
-        let Some(project) = self.project_of(subject).filter(|it| !self.is_being_erased(*it)) else {
+        let Some(project) = self.project_of(subject).filter(|project| !self.is_being_erased(*project)) else {
             return Some("it is deleted or being erased".into());
         };
         let mut parts = self.parts_of_subject(subject);
@@ -92,15 +92,17 @@ impl State {
 
     /// A project's most sensitive data class, including under residency rules that are not in force yet.
     pub(crate) fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
-        let rules = self.residency.projects.get(&project).into_iter().flat_map(|it| it.all());
-        rules.map(|it| it.class()).max().unwrap_or_default()
+        let rules = self.residency.projects.get(&project).into_iter().flat_map(|project| project.all());
+        rules.map(|residency| residency.class()).max().unwrap_or_default()
     }
 
     /// The projects that are excluded from backups to this partner's vault, each with the reason.
     pub fn left_out_of_vault(&self, partner: &Name, now: Timestamp) -> Vec<(ProjectId, String)> {
         let projects = self.tenancy.projects.keys().copied();
         projects
-            .filter_map(|it| Some((it, self.bars_from_vault(partner, Subject::Project(it), now)?)))
+            .filter_map(|project| {
+                Some((project, self.bars_from_vault(partner, Subject::Project(project), now)?))
+            })
             .collect()
     }
 
@@ -109,7 +111,9 @@ impl State {
     pub fn vault_runner(&self, now: Timestamp) -> Option<NodeId> {
         let bans = |node: &Node| {
             let projects = self.residency.projects.keys();
-            projects.filter(|it| self.forbids_project(**it, node.profile.country, now).is_some()).count()
+            projects
+                .filter(|project| self.forbids_project(**project, node.profile.country, now).is_some())
+                .count()
         };
         self.nodes_up().min_by_key(|node| (bans(node), node.draining, node.id)).map(|node| node.id)
     }
@@ -119,7 +123,11 @@ impl State {
     pub fn has_outlived_fetched(&self, files: ResourceId) -> bool {
         self.each::<Database>().any(|(resource, database)| {
             database.from.as_ref().is_some_and(|from| from.of == files && files == fetched_id(resource.id))
-                && self.storage.databases.get(&resource.id).is_some_and(|it| it.backup.full_at.0 > 0)
+                && self
+                    .storage
+                    .databases
+                    .get(&resource.id)
+                    .is_some_and(|database| database.backup.full_at.0 > 0)
         })
     }
 }

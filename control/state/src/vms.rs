@@ -25,7 +25,11 @@ impl State {
         let vm = self.compute.vms.get(&vm).filter(|vm| !vm.is_resuming())?;
         match vm.placement {
             Some(placement) => (placement.node == node).then_some(placement.epoch),
-            None => self.evictions.get(&(node, Unit::Vm(vm.id))).filter(|it| !it.is_inert).map(|it| it.epoch),
+            None => self
+                .evictions
+                .get(&(node, Unit::Vm(vm.id)))
+                .filter(|eviction| !eviction.is_inert)
+                .map(|eviction| eviction.epoch),
         }
     }
 

@@ -18,7 +18,7 @@ impl State {
     }
 
     pub fn has_snapshot(&self, volume: ResourceId, id: ImageId) -> bool {
-        self.storage.volumes.get(&volume).is_some_and(|it| it.snapshot(id).is_some())
+        self.storage.volumes.get(&volume).is_some_and(|volume| volume.snapshot(id).is_some())
     }
 
     pub fn revert_of(&self, volume: ResourceId) -> Option<Revert> {
@@ -30,32 +30,34 @@ impl State {
     }
 
     fn reverts(&self) -> impl Iterator<Item = Revert> + '_ {
-        self.storage.volumes.values().filter_map(|it| it.reverting)
+        self.storage.volumes.values().filter_map(|volume| volume.reverting)
     }
 
     /// Whether a revert may start writing, after which it cannot be cancelled.
     pub fn is_committed(&self, revert: Revert) -> bool {
-        self.reverts().all(|it| it.group != revert.group || it.is_checked)
+        self.reverts().all(|other| other.group != revert.group || other.is_checked)
     }
 
     /// The nodes from which a revert's data can be read.
     pub fn revert_sources(&self, revert: Revert) -> Vec<NodeId> {
         let Some(of) = revert.of else {
-            let holders = self.compute.images.get(&revert.id).into_iter().flat_map(|it| it.holders());
-            return holders.filter(|node| self.nodes.get(node).is_some_and(|it| it.is_up())).collect();
+            let holders = self.compute.images.get(&revert.id).into_iter().flat_map(|image| image.holders());
+            return holders.filter(|node| self.nodes.get(node).is_some_and(|node| node.is_up())).collect();
         };
         let status = self.storage.volumes.get(&of);
-        status.and_then(|it| Some(self.snapshot_sources(it, it.snapshot(revert.id)?))).unwrap_or_default()
+        status
+            .and_then(|status| Some(self.snapshot_sources(status, status.snapshot(revert.id)?)))
+            .unwrap_or_default()
     }
 
     /// Whether a revert reads this snapshot of a volume.
     pub fn is_revert_source(&self, volume: ResourceId, id: ImageId) -> bool {
-        self.reverts().any(|it| it.of == Some(volume) && it.id == id)
+        self.reverts().any(|revert| revert.of == Some(volume) && revert.id == id)
     }
 
     /// Whether a server that is up has an image's data.
     pub fn is_image_reachable(&self, image: &Image) -> bool {
-        let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(|it| it.is_up());
+        let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.is_up());
         match self.snapshot_of(image).filter(|_| image.is_in_replicas()) {
             Some(snapshot) => snapshot.holders.iter().copied().any(is_up),
             None => image.holders().any(is_up),
@@ -75,36 +77,41 @@ impl State {
     /// Snapshots need that process, because they are read and copied even when the volume has no head.
     pub fn is_dormant_volume(&self, volume: ResourceId) -> bool {
         self.is_trashed(Unit::Replica(volume).subject())
-            && self.storage.volumes.get(&volume).is_none_or(|it| it.snapshots.is_empty())
+            && self.storage.volumes.get(&volume).is_none_or(|volume| volume.snapshots.is_empty())
     }
 
     /// A snapshot image that depends on this volume's replicas: its data is stored in them, or a revert is reading it from them.
     pub fn dependent_image(&self, volume: ResourceId) -> Option<&Image> {
-        let mut held =
-            self.storage.volumes.get(&volume)?.snapshots.iter().filter(|it| !it.holders.is_empty());
-        held.find_map(|it| {
-            let image = self.compute.images.get(&it.image()?)?;
-            (image.is_in_replicas() || self.is_revert_source(volume, it.id)).then_some(image)
+        let mut held = self
+            .storage
+            .volumes
+            .get(&volume)?
+            .snapshots
+            .iter()
+            .filter(|snapshot| !snapshot.holders.is_empty());
+        held.find_map(|snapshot| {
+            let image = self.compute.images.get(&snapshot.image()?)?;
+            (image.is_in_replicas() || self.is_revert_source(volume, snapshot.id)).then_some(image)
         })
     }
 
     /// The nodes from which the snapshot can currently be read.
     pub fn snapshot_sources(&self, status: &VolumeStatus, snapshot: &VolumeSnapshot) -> Vec<NodeId> {
-        let is_there = |node: &NodeId| status.replicas.get(node).is_some_and(|it| self.is_there(*node, it));
+        let is_there =
+            |node: &NodeId| status.replicas.get(node).is_some_and(|replica| self.is_there(*node, replica));
         snapshot.holders.iter().copied().filter(is_there).collect()
     }
 
     /// Whether the node's replica has every snapshot that it could receive.
     pub fn has_all_snapshots(&self, status: &VolumeStatus, node: NodeId) -> bool {
-        status
-            .snapshots
-            .iter()
-            .all(|it| it.holders.contains(&node) || self.snapshot_sources(status, it).is_empty())
+        status.snapshots.iter().all(|snapshot| {
+            snapshot.holders.contains(&node) || self.snapshot_sources(status, snapshot).is_empty()
+        })
     }
 
     /// The node that is to copy a snapshot into its image; `None` if no copy is needed or possible.
     pub fn snapshot_copier(&self, status: &VolumeStatus, snapshot: &VolumeSnapshot) -> Option<NodeId> {
-        let image = self.compute.images.get(&snapshot.image()?).filter(|it| it.is_in_replicas())?;
+        let image = self.compute.images.get(&snapshot.image()?).filter(|image| image.is_in_replicas())?;
         if !snapshot.is_leaving && image.visibility == Visibility::Private && !self.needs_file(image.id) {
             return None;
         }
@@ -112,12 +119,14 @@ impl State {
         self.snapshot_sources(status, snapshot).into_iter().find(|node| {
             self.nodes
                 .get(node)
-                .is_some_and(|it| feasibility::ban(self, Holding::Image(image.id), it).is_none())
+                .is_some_and(|node| feasibility::ban(self, Holding::Image(image.id), node).is_none())
         })
     }
 
     pub(crate) fn is_no_lost_snapshot(&self, image: &Image) -> Result<(), Rejection> {
-        if image.is_in_replicas() && self.snapshot_of(image).is_none_or(|it| it.holders.is_empty()) {
+        if image.is_in_replicas()
+            && self.snapshot_of(image).is_none_or(|snapshot| snapshot.holders.is_empty())
+        {
             return Err(message::snapshot_lost(&image.name).invalid("image"));
         }
         Ok(())

@@ -101,7 +101,7 @@ impl State {
     pub fn is_only_copy(&self, volume: ResourceId, node: NodeId) -> bool {
         let status = self.storage.volumes.get(&volume);
         status.filter(|status| status.contents != Contents::Untouched).is_some_and(|status| {
-            status.in_sync().eq([node]) || status.in_sync().filter(|it| status.is_current(*it)).eq([node])
+            status.in_sync().eq([node]) || status.in_sync().filter(|node| status.is_current(*node)).eq([node])
         })
     }
 

@@ -42,11 +42,16 @@ impl Account {
         let number = |name: &str| if name == "root" { Some(0) } else { id(name) };
         let uid = row.map_or(number(name), |row| id(row[2])).ok_or_else(|| unknown("passwd"))?;
         let user = if group_name.is_empty() {
-            let is_member = |it: &&Vec<&str>| row.is_some_and(|row| it[3].split(',').any(|it| it == row[0]));
+            let is_member = |group: &&Vec<&str>| {
+                row.is_some_and(|row| group[3].split(',').any(|member| member == row[0]))
+            };
             let groups = groups.iter().filter(is_member).filter_map(|it| id(it[2])).collect();
             User { uid, gid: row.and_then(|row| id(row[3])).unwrap_or(0), groups }
         } else {
-            let gid = groups.iter().find(|it| it[0] == group_name).map_or(number(group_name), |it| id(it[2]));
+            let gid = groups
+                .iter()
+                .find(|group| group[0] == group_name)
+                .map_or(number(group_name), |group| id(group[2]));
             User { uid, gid: gid.ok_or_else(|| unknown("group"))?, groups: Vec::new() }
         };
         let variables = row.into_iter().flat_map(|row| [("USER", row[0].into()), ("HOME", row[5].into())]);

@@ -44,7 +44,7 @@ const MTU_DEFAULT: u32 = 1500;
 fn address(order: &EnsureInstance, host: u8) -> Ipv4Addr {
     let at = |prefix: &[u8; 3], host: u8| Ipv4Addr::new(prefix[0], prefix[1], prefix[2], host);
     let is_taken = |address: Ipv4Addr| {
-        order.card.iter().flat_map(|it| &it.addresses).any(|it| it.subnet.contains(address.into()))
+        order.card.iter().flat_map(|card| &card.addresses).any(|own| own.subnet.contains(address.into()))
     };
     let free = PREFIXES.into_iter().find(|prefix| !(0..128).any(|host| is_taken(at(prefix, host))));
     at(&free.unwrap_or(PREFIXES[0]), host)
@@ -79,10 +79,12 @@ pub(crate) fn hosts(order: &EnsureInstance) -> String {
     }
     for (host, (name, service)) in SERVICES.zip(&order.program.services) {
         let address = address(order, host);
-        lines.extend([name].into_iter().chain(&service.aliases).map(|it| format!("{address} {it}\n")));
+        lines.extend([name].into_iter().chain(&service.aliases).map(|host| format!("{address} {host}\n")));
     }
     match relay_address(order) {
-        Some(relay) => lines.extend(order.program.database_hosts.iter().map(|it| format!("{relay} {it}\n"))),
+        Some(relay) => {
+            lines.extend(order.program.database_hosts.iter().map(|host| format!("{relay} {host}\n")))
+        }
         None => lines += &format!("{} {WEB}\n", address(order, GATEWAY)),
     }
     lines

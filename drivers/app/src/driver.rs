@@ -135,7 +135,9 @@ impl Instances {
                 && process::find(&paths.pid()).is_none()
             {
                 let services = paths.services()?;
-                for first in services.iter().chain([&paths]).filter_map(|it| it.sandboxes.find(&it.sandbox)) {
+                for first in
+                    services.iter().chain([&paths]).filter_map(|paths| paths.sandboxes.find(&paths.sandbox))
+                {
                     // Ignore the error: the process may already have exited.
                     let _ = kill_process(first, Signal::KILL);
                 }

@@ -170,7 +170,7 @@ impl Spec {
         let own = order.service.as_ref().zip(order.own_service()).filter(|_| order.program.is_composed());
         let Some((name, service)) = own else { return "sandbox" };
         let stated = order.env.get(&format!("{name}/HOSTNAME")).map(String::as_str);
-        service.aliases.iter().find(|it| Some(it.as_str()) == stated).unwrap_or(name).as_str()
+        service.aliases.iter().find(|alias| Some(alias.as_str()) == stated).unwrap_or(name).as_str()
     }
 
     /// Whether this supervisor starts the supervisors of services.

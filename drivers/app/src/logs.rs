@@ -203,12 +203,18 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
         let urls = [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten();
         // Package registries also accept a token in place of the user name, so mask that too.
         let logins = urls.map(|url| LoginUrl::read(url));
-        in_urls.extend(logins.filter_map(|url| url.password().filter(|it| !it.is_empty()).or(url.user())));
+        in_urls.extend(
+            logins.filter_map(|url| url.password().filter(|password| !password.is_empty()).or(url.user())),
+        );
     }
     let guessed = named.chain(in_urls);
-    let bound = order.databases.values().map(|binding| binding.password.as_str()).filter(|it| !it.is_empty());
+    let bound = order
+        .databases
+        .values()
+        .map(|binding| binding.password.as_str())
+        .filter(|password| !password.is_empty());
     let mut secrets: Vec<String> =
-        guessed.filter(|it| it.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
+        guessed.filter(|line| line.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
     // Add the JSON-escaped forms, as in `VCAP_SERVICES` and in the lines of programs that log JSON.
     let escape = |secret: &String| secret.replace('\\', "\\\\").replace('"', "\\\"");
     secrets.extend(secrets.iter().map(escape).collect::<Vec<_>>());

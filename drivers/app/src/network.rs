@@ -78,10 +78,11 @@ pub(crate) async fn configure(name: &str) -> io::Result<()> {
 /// Blocks a restored copy from reaching the original application's databases, whose addresses may still be in
 /// its files.
 async fn block_original_databases(name: &str, spec: &Spec) -> io::Result<()> {
-    let has_ipv6 = spec.order.card.iter().flat_map(|it| &it.addresses).any(|it| it.address.is_ipv6());
+    let has_ipv6 =
+        spec.order.card.iter().flat_map(|card| &card.addresses).any(|address| address.address.is_ipv6());
     for binding in spec.order.databases.values() {
         for host in &binding.former_hosts {
-            if host.parse::<IpAddr>().is_ok_and(|it| it.is_ipv4() || has_ipv6) {
+            if host.parse::<IpAddr>().is_ok_and(|address| address.is_ipv4() || has_ipv6) {
                 ip(&format!("-n {name} route replace prohibit {host}")).await?;
             }
         }
@@ -94,10 +95,15 @@ async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::
     ip(&format!("link add {link} mtu {mtu} type veth peer name {CARD} address {mac} mtu {mtu} netns {name}"))
         .await?;
     ip(&format!("-n {name} link set {CARD} up")).await?;
-    for it in &card.addresses {
-        let flags = if it.address.is_ipv6() { " nodad" } else { "" };
-        ip(&format!("-n {name} address add {}/{} dev {CARD}{flags}", it.address, it.subnet.prefix())).await?;
-        ip(&format!("-n {name} route replace default via {} dev {CARD}", it.gateway)).await?;
+    for address in &card.addresses {
+        let flags = if address.address.is_ipv6() { " nodad" } else { "" };
+        ip(&format!(
+            "-n {name} address add {}/{} dev {CARD}{flags}",
+            address.address,
+            address.subnet.prefix()
+        ))
+        .await?;
+        ip(&format!("-n {name} route replace default via {} dev {CARD}", address.gateway)).await?;
     }
     Ok(())
 }

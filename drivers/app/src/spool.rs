@@ -163,7 +163,7 @@ impl Spool {
                 continue;
             }
             let file = self.dir(app).join(name);
-            let written = fs::metadata(&file).and_then(|it| it.modified());
+            let written = fs::metadata(&file).and_then(|metadata| metadata.modified());
             if written.is_ok_and(|at| at.elapsed().unwrap_or_default().as_secs() > ABANDONED_AFTER_S) {
                 ignore_missing(fs::remove_file(file))?;
             }

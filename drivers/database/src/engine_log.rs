@@ -66,7 +66,7 @@ impl Private<'_> {
 
     /// Stores the end of the log if it has changed. It is not synced: a slow disk must not delay the member.
     pub(crate) fn store(&self) -> io::Result<()> {
-        let changed_at = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        let changed_at = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
         if !self.log.is_symlink() || changed_at(&self.log) < changed_at(&self.stored()) {
             return Ok(());
         }

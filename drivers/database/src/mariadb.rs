@@ -156,7 +156,7 @@ impl MariaDb {
     }
 
     async fn run(&self, statements: &[&str]) -> io::Result<()> {
-        let statements: Vec<String> = statements.iter().map(|it| (*it).to_owned()).collect();
+        let statements: Vec<String> = statements.iter().map(|statement| (*statement).to_owned()).collect();
         self.here.ask(&statements).await.map(drop)
     }
 
@@ -411,7 +411,8 @@ impl Engine for MariaDb {
         if follows {
             // After a restart the replica applies its relay log immediately, not only when there is a primary
             // to join.
-            let is_stopped = self.replica().await?.is_some_and(|it| !it.receives && !it.applies);
+            let is_stopped =
+                self.replica().await?.is_some_and(|replica| !replica.receives && !replica.applies);
             if is_stopped || replay::staging(&self.site).exists() {
                 self.leave().await?;
             }
@@ -425,7 +426,7 @@ impl Engine for MariaDb {
                 }
             };
         }
-        if self.replica().await?.is_some_and(|it| it.receives) {
+        if self.replica().await?.is_some_and(|replica| replica.receives) {
             // Wait until the upstream port is closed. Otherwise the stopping replica would try to notify its
             // primary, and block on a proxy that is itself waiting for a primary.
             self.site.is_closed(CLOSED_WITHIN).await;

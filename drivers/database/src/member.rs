@@ -397,7 +397,7 @@ impl Member {
         let sandboxes = &self.place.sandboxes;
         let differs = || {
             sandboxes.has_other_limits(&sandbox)
-                || sandboxes.root_of(&sandbox.name).is_some_and(|it| it != sandbox.root)
+                || sandboxes.root_of(&sandbox.name).is_some_and(|root| root != sandbox.root)
         };
         if has_strays || is_stopped && differs() {
             sandboxes.remove(&sandbox.name).await?;

@@ -162,7 +162,9 @@ impl Proxy {
         while known.changed().await.is_ok() {
             let endpoints = known.borrow_and_update().clone();
             renewing.retain(|_, task| !task.is_finished());
-            for (id, _) in endpoints.databases.iter().filter(|(_, it)| it.is_served_by(self.way.me)) {
+            for (id, _) in
+                endpoints.databases.iter().filter(|(_, endpoint)| endpoint.is_served_by(self.way.me))
+            {
                 renewing.entry(*id).or_insert_with(|| tokio::spawn(self.clone().renew_lease(*id)));
             }
         }
@@ -174,7 +176,8 @@ impl Proxy {
         let lease = Lease::of(&self.way.run, id);
         loop {
             let endpoints = self.known.borrow().clone();
-            let Some(endpoint) = endpoints.databases.get(&id).filter(|it| it.is_served_by(self.way.me))
+            let Some(endpoint) =
+                endpoints.databases.get(&id).filter(|database| database.is_served_by(self.way.me))
             else {
                 return;
             };
@@ -207,7 +210,8 @@ impl Proxy {
                     open.insert(door, tokio::spawn(self.clone().accept(door, listener)));
                 }
             }
-            let count = |it: &Endpoint| 2 * it.doors.len() + usize::from(it.follows.is_some());
+            let count =
+                |endpoint: &Endpoint| 2 * endpoint.doors.len() + usize::from(endpoint.follows.is_some());
             let is_complete = open.len() == endpoints.databases.values().map(count).sum::<usize>();
             let _ = timeout(if is_complete { IDLE_INTERVAL } else { LOOK_EVERY }, known.changed()).await;
         }

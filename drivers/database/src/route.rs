@@ -75,7 +75,7 @@ impl Clients {
     /// clients keep waiting. New endpoints omit a switchover once its new primary is chosen, although that
     /// member must still be promoted and wait for a replica.
     pub(crate) fn note_switchovers(&self, replaced: &Endpoints) {
-        let switching = replaced.databases.iter().filter(|(_, it)| it.handing_over.is_some());
+        let switching = replaced.databases.iter().filter(|(_, endpoint)| endpoint.handing_over.is_some());
         self.lock().switched_at.extend(switching.map(|(id, _)| (*id, Instant::now())));
     }
 

@@ -19,7 +19,8 @@ pub(crate) const COMMAND: &str = "database-stop";
 
 /// Stops all engines. The driver must not be managing any member, or it would start that member's engine again.
 pub(crate) async fn stop_engines(run: &Path) -> io::Result<()> {
-    let members: Vec<_> = fs::read_dir(run).into_iter().flatten().flatten().map(|it| it.path()).collect();
+    let members: Vec<_> =
+        fs::read_dir(run).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     join_all(members.iter().map(|dir| stop_engine(dir)).collect::<Vec<_>>()).await.into_iter().collect()
 }
 

@@ -72,7 +72,7 @@ impl Sources {
         let recipe = engine.recipe(version);
         let is_installed = |recipe: &Recipe| {
             recipe.suite.codename() == scp_host::os::suite()
-                && installed(engine).is_some_and(|it| recipe.has_version(&it))
+                && installed(engine).is_some_and(|version| recipe.has_version(&version))
         };
         Self {
             city: recipe.and_then(|recipe| Root::named(links, recipe.name().as_str())),

@@ -65,13 +65,14 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     let directory = (path.to_owned(), path.metadata()?.modified()?);
     let mut loaded = lock(&LOADED);
     if let Some(known) =
-        loaded.as_ref().filter(|it| it.directory == directory && it.at.elapsed().as_secs() == 0)
+        loaded.as_ref().filter(|loaded| loaded.directory == directory && loaded.at.elapsed().as_secs() == 0)
     {
         return Ok(known.papers.clone());
     }
     // Read the member list after the identity. They are written in the opposite order, so the list is never
     // too old for the identity.
-    let read = IdentityDirectory::open(path).and_then(|it| Ok((it.load()?, it.load_members()?)));
+    let read = IdentityDirectory::open(path)
+        .and_then(|directory| Ok((directory.load()?, directory.load_members()?)));
     let (identity, members) = read.map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| io::Error::other("this server is of no city"))?;
     let papers = Arc::new(Papers { identity, members });
@@ -80,7 +81,7 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
 
 /// Waits until the connected peer `node` is removed from the city.
 pub async fn excluded(identity: &Path, node: NodeId) {
-    let changed_at = || identity.metadata().and_then(|it| it.modified()).ok();
+    let changed_at = || identity.metadata().and_then(|metadata| metadata.modified()).ok();
     let (mut seen_at, mut before) = (changed_at(), load_identity(identity).ok());
     loop {
         tokio::time::sleep(MEMBERS_CHECKED_EVERY).await;
@@ -88,7 +89,7 @@ pub async fn excluded(identity: &Path, node: NodeId) {
             continue;
         }
         let Ok(now) = load_identity(identity) else { continue };
-        let lists = now.members.as_ref().zip(before.as_ref().and_then(|it| it.members.as_ref()));
+        let lists = now.members.as_ref().zip(before.as_ref().and_then(|loaded| loaded.members.as_ref()));
         if lists.is_some_and(|(now, before)| now.excludes(node, before)) {
             return;
         }

@@ -95,12 +95,14 @@ impl Contents {
     /// applied state is the older one only while the Raft log is replayed.
     fn keys(&self) -> Arc<CityKeys> {
         let applied = self.applied.as_ref().map(|read| read());
-        applied.filter(|it| it.rotation() > self.source.rotation()).unwrap_or_else(|| self.source.clone())
+        applied
+            .filter(|applied| applied.rotation() > self.source.rotation())
+            .unwrap_or_else(|| self.source.clone())
     }
 
     fn is_complete_for(&self, project: ProjectId) -> bool {
         self.projects.contains_key(&project)
-            && self.keys().rotations.keys().all(|it| self.secrets.contains_key(it))
+            && self.keys().rotations.keys().all(|rotation| self.secrets.contains_key(rotation))
     }
 }
 
@@ -136,7 +138,9 @@ impl Keyring {
         projects: BTreeMap<ProjectId, ProjectKeyBytes>,
         secrets: BTreeMap<u64, ProjectKeyBytes>,
     ) {
-        self.contents.send_modify(|it| (it.source, it.projects, it.secrets) = (source, projects, secrets));
+        self.contents.send_modify(|contents| {
+            (contents.source, contents.projects, contents.secrets) = (source, projects, secrets)
+        });
     }
 
     /// Makes each key derivation look up the key rotation in the node's applied state. The keyring is filled
@@ -144,7 +148,7 @@ impl Keyring {
     /// of the old rotation, and later derivations would return a different key.
     pub fn follow(&self, applied: impl Fn() -> Arc<CityKeys> + Send + Sync + 'static) {
         let applied: AppliedKeys = Box::new(applied);
-        self.contents.send_modify(|it| it.applied = Some(applied));
+        self.contents.send_modify(|contents| contents.applied = Some(applied));
     }
 
     fn keys(&self) -> Arc<CityKeys> {
@@ -154,7 +158,8 @@ impl Keyring {
     /// Waits until all keys of the project are available.
     pub async fn wait_for(&self, project: ProjectId) {
         let mut contents = self.contents.subscribe();
-        let _ = contents.wait_for(|it| self.test_key.is_some() || it.is_complete_for(project)).await;
+        let _ =
+            contents.wait_for(|contents| self.test_key.is_some() || contents.is_complete_for(project)).await;
     }
 
     /// The key of a volume's replicas.

@@ -142,7 +142,8 @@ impl ControlGroup {
     fn parse(memberships: &str, controller: &str) -> Option<Self> {
         let in_hierarchy = |wanted: &str| {
             let mut lines = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
-            let (_, name) = lines.find(|(controllers, _)| controllers.split(',').any(|it| it == wanted))?;
+            let (_, name) = lines
+                .find(|(controllers, _)| controllers.split(',').any(|controller| controller == wanted))?;
             Some(Self { root: Path::new(HIERARCHIES).join(wanted), name: name.into() })
         };
         in_hierarchy(controller).or_else(|| in_hierarchy(""))

@@ -91,7 +91,8 @@ fn bound_logs_within(dir: &Path, depth: u32) -> io::Result<()> {
     // Symbolic links are not followed.
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
-        let is_log = path.extension().is_some_and(|it| it == "log") && path.with_extension("pid").exists();
+        let is_log = path.extension().is_some_and(|extension| extension == "log")
+            && path.with_extension("pid").exists();
         if kind.is_dir() && depth > 0 {
             result = result.and(bound_logs_within(&path, depth - 1));
         } else if kind.is_file() && is_log && entry.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {

@@ -70,7 +70,7 @@ pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
 pub async fn while_working<F: Future>(pid: Option<u32>, stall_max: Duration, result: F) -> Option<F::Output> {
     let mut before = Work::default();
     let has_worked = move || {
-        let now = pid.and_then(Process::read).map(|it| it.work()).unwrap_or_default();
+        let now = pid.and_then(Process::read).map(|process| process.work()).unwrap_or_default();
         let has_worked =
             now.bytes >= before.bytes + WORK_MIN.bytes || now.ticks >= before.ticks + WORK_MIN.ticks;
         if has_worked {
@@ -149,7 +149,8 @@ pub mod blocking {
     /// and the reason if programs were killed.
     pub fn with_limit<T>(limit: Limit, work: impl FnOnce() -> T) -> (T, Option<io::Error>) {
         // Exclude the children that already exist. A process can inherit some from its shell, as with `2> >(tee log)`.
-        let earlier = Process::family(&Children::Except(Vec::new())).iter().map(|it| it.pid).collect();
+        let earlier =
+            Process::family(&Children::Except(Vec::new())).iter().map(|process| process.pid).collect();
         let mut watch = Watch::new(Children::Except(earlier), limit);
         std::thread::scope(|scope| {
             let (running, ended) = mpsc::channel::<()>();
@@ -207,13 +208,13 @@ impl Process {
             parent: fields.split(' ').nth(1)?.parse().ok()?,
             name: name.to_owned(),
             waits_for_disk: fields.starts_with('D'),
-            ticks: fields.split(' ').skip(11).take(4).filter_map(|it| it.parse::<u64>().ok()).sum(),
+            ticks: fields.split(' ').skip(11).take(4).filter_map(|field| field.parse::<u64>().ok()).sum(),
         })
     }
 
     fn work(&self) -> Work {
         let io = fs::read_to_string(format!("/proc/{}/io", self.pid)).unwrap_or_default();
-        let bytes = io.split_whitespace().filter_map(|it| it.parse::<u64>().ok()).take(2).sum();
+        let bytes = io.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).take(2).sum();
         Work { bytes, ticks: self.ticks }
     }
 
@@ -224,11 +225,11 @@ impl Process {
         let mut others: Vec<Self> =
             entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?)).collect();
         let mut family: Vec<Self> = others
-            .extract_if(.., |it| children.contains(it.pid) && it.parent == std::process::id())
+            .extract_if(.., |process| children.contains(process.pid) && process.parent == std::process::id())
             .collect();
         let mut next = 0;
-        while let Some(parent) = family.get(next).map(|it| it.pid) {
-            family.extend(others.extract_if(.., |it| it.parent == parent));
+        while let Some(parent) = family.get(next).map(|process| process.pid) {
+            family.extend(others.extract_if(.., |process| process.parent == parent));
             next += 1;
         }
         family
@@ -276,11 +277,12 @@ impl Watch {
             Limit::Stall(_) => "made no progress for",
             Limit::Deadline(_) => "did not end within",
         };
-        for pid in family.iter().filter_map(|it| Pid::from_raw(it.pid.try_into().ok()?)) {
+        for pid in family.iter().filter_map(|process| Pid::from_raw(process.pid.try_into().ok()?)) {
             // Ignore the error: the process may just have exited.
             let _ = kill_process(pid, Signal::KILL);
         }
-        let (name, seconds) = (family.first().map_or("it", |it| &it.name), self.limit.period().as_secs());
+        let (name, seconds) =
+            (family.first().map_or("it", |process| &process.name), self.limit.period().as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} {why} {seconds} s, and was killed")))
     }
 
@@ -291,7 +293,7 @@ impl Watch {
             return true;
         }
         self.disk_waits += 1;
-        self.disk_waits <= DISK_WAITS_MAX && family.iter().any(|it| it.waits_for_disk)
+        self.disk_waits <= DISK_WAITS_MAX && family.iter().any(|process| process.waits_for_disk)
     }
 }
 

@@ -23,7 +23,7 @@ fn is_used_below(pid: Pid, dir: &str) -> bool {
         fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).into_iter().flatten().flatten();
     let mut open = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
     mapped.any(is_replaced)
-        || open.any(|path| path.to_str().is_some_and(|it| it.contains(".jar") && is_replaced(it)))
+        || open.any(|path| path.to_str().is_some_and(|text| text.contains(".jar") && is_replaced(text)))
 }
 
 /// Caches [`is_used_by`] until the process or the server's packages change.

@@ -61,7 +61,7 @@ impl Shredder {
             fs::hard_link(path, self.0.join(file.ino().to_string()))
         };
         let mut linked = link();
-        if linked.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
+        if linked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
             let _ = self.sweep();
             linked = link();
         }
@@ -121,7 +121,7 @@ impl Shredder {
         turn.sync_all()?;
         let mut outcome = Ok(());
         for path in unused {
-            let is_dir = path.symlink_metadata().is_ok_and(|it| it.is_dir());
+            let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
             if let Err(error) = ignore_missing(if is_dir { shred_dir(&path) } else { shred(&path) }) {
                 let why = format!("cannot overwrite {}: {error}", path.display());
                 outcome = Err(io::Error::new(error.kind(), why));

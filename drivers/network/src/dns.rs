@@ -73,8 +73,10 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
     for number in router.segments.keys() {
         add_segment(&mut text, router, *number, mtu);
     }
-    let leases =
-        router.segments.values().flat_map(|it| it.here.iter().map(move |port| lease(it, port, domain)));
+    let leases = router
+        .segments
+        .values()
+        .flat_map(|segment| segment.here.iter().map(move |port| lease(segment, port, domain)));
     let leases = leases.collect();
     Files { configuration: text, leases, names: name_table(router, domain) }
 }
@@ -85,7 +87,9 @@ fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) 
     let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
     let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
     writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{announced}").expect(WRITES);
-    for (place, subnet) in segment.subnets.iter().enumerate().filter(|(_, it)| !it.options.has_no_dhcp) {
+    for (place, subnet) in
+        segment.subnets.iter().enumerate().filter(|(_, subnet)| !subnet.options.has_no_dhcp)
+    {
         let range = subnet.range;
         let (tag, first) = (format!("s{}x{place}", number.0), range.first());
         let range = match range.is_ipv4() {
@@ -123,7 +127,8 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
         format!("option:router,{gateway}")
     });
     if is_bridged || options.has_no_gateway || !options.routes.is_empty() {
-        let mut routes: String = options.routes.iter().map(|it| format!(",{},{}", it.to, it.via)).collect();
+        let mut routes: String =
+            options.routes.iter().map(|route| format!(",{},{}", route.to, route.via)).collect();
         // An unspecified next hop means "on the link".
         let hop = if is_bridged { Ipv4Addr::UNSPECIFIED.into() } else { *gateway };
         write!(routes, ",{}/32,{hop}", names::METADATA).expect(WRITES);
@@ -151,8 +156,9 @@ fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
         true => format!("{mac},{address},{name}.{domain}\n"),
         false => format!("{mac},[{address}],{name}.{domain}\n"),
     };
-    let has_dhcp =
-        |at: IpAddr| segment.subnets.iter().any(|it| it.range.contains(at) && !it.options.has_no_dhcp);
+    let has_dhcp = |at: IpAddr| {
+        segment.subnets.iter().any(|subnet| subnet.range.contains(at) && !subnet.options.has_no_dhcp)
+    };
     let first = |is_ipv4| port.addresses.iter().find(|at| at.is_ipv4() == is_ipv4 && has_dhcp(**at));
     [true, false].into_iter().filter_map(first).map(address).collect()
 }

@@ -191,7 +191,9 @@ impl Ways {
     ) -> Self {
         let mut ways = Self::default();
         let mut used = BTreeSet::new();
-        for (address, ordered) in claims.answered().chain(kept.iter().map(|(address, it)| (*address, it))) {
+        for (address, ordered) in
+            claims.answered().chain(kept.iter().map(|(address, floating)| (*address, floating)))
+        {
             used.insert(ordered.uplink);
             let table = table(ordered.uplink);
             ways.rules.insert(format!("pref {PRIORITY_BACK} from {address} lookup {table}"), String::new());

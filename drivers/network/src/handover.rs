@@ -316,8 +316,10 @@ fn successor_rules(movable: &Movable, forwarding: &Forwarding, clients: &[(Socke
     let from = names::mac(forwarding.speaker.mac);
     let to = names::mac(forwarding.to);
     let seconds = FORWARD_TIME.as_secs();
-    let clients: Vec<String> =
-        clients.iter().map(|(it, port)| format!("{} . {} . {port}", it.ip(), it.port())).collect();
+    let clients: Vec<String> = clients
+        .iter()
+        .map(|(client, port)| format!("{} . {} . {port}", client.ip(), client.port()))
+        .collect();
     let clients =
         if clients.is_empty() { String::new() } else { format!("elements = {{ {} }};", clients.join(", ")) };
     format!(

@@ -138,7 +138,7 @@ impl Lans {
     fn set_promiscuous(&self, attachments: &[Attachment<'_>], rows: &[LinkRow]) -> Result<(), NetworkError> {
         let recorded = fs::read_to_string(&self.record).ok();
         let before: BTreeSet<&str> = recorded.iter().flat_map(|text| text.lines()).collect();
-        let used: BTreeSet<&str> = attachments.iter().map(|it| it.uplink.name()).collect();
+        let used: BTreeSet<&str> = attachments.iter().map(|attachment| attachment.uplink.name()).collect();
         let set = |row: &LinkRow, word: &str| format!("link set dev {} promisc {word}", row.name());
         let old = rows.iter().filter(|row| before.contains(row.name()) && !used.contains(row.name()));
         tools::batch("ip", &old.map(|row| set(row, "off")).collect::<Vec<_>>())?;
@@ -218,12 +218,13 @@ fn placed(router: &Router) -> impl Iterator<Item = (Mac, VmId, Epoch)> {
 
 /// Builds the chain that marks a local VM on one uplink as superseded when another node's claim frame has a later epoch for it.
 fn claims_chain(index: u32, attachments: &[&Attachment<'_>]) -> String {
-    let rules = attachments.iter().flat_map(|it| placed(it.router)).map(|(mac, vm, epoch)| {
-        let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
-        // Write the VM's MAC into the frame and add it to the set from there, because nft 1.0.6 cannot list a
-        // rule that adds a constant key.
-        format!("{is_later} ether saddr set {} update @superseded {{ ether saddr }}", names::mac(mac))
-    });
+    let rules =
+        attachments.iter().flat_map(|attachment| placed(attachment.router)).map(|(mac, vm, epoch)| {
+            let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
+            // Write the VM's MAC into the frame and add it to the set from there, because nft 1.0.6 cannot list a
+            // rule that adds a constant key.
+            format!("{is_later} ether saddr set {} update @superseded {{ ether saddr }}", names::mac(mac))
+        });
     format!("chain claims_{index} {{\n{}\n}}", rules.collect::<Vec<_>>().join("\n"))
 }
 
@@ -240,27 +241,30 @@ fn with_set(rule: &str, items: impl Iterator<Item = String>) -> Option<String> {
 
 fn rules(attachments: &[Attachment<'_>]) -> String {
     let mut by_uplink: BTreeMap<(u32, &str), Vec<&Attachment<'_>>> = BTreeMap::new();
-    for it in attachments {
-        by_uplink.entry((it.uplink.index(), it.uplink.name())).or_default().push(it);
+    for attachment in attachments {
+        by_uplink.entry((attachment.uplink.index(), attachment.uplink.name())).or_default().push(attachment);
     }
-    let macs =
-        |it: &Attachment<'_>| enabled_ports(it.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>();
+    let macs = |attachment: &Attachment<'_>| {
+        enabled_ports(attachment.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>()
+    };
     let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{\n{SUPERSEDED}")];
     for ((index, uplink), attachments) in by_uplink {
         lines.push(claims_chain(index, &attachments));
         // Handle only untagged IPv4 and ARP frames. Tagged frames belong to the uplink's VLANs.
         lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
         lines.push("ether daddr @superseded accept".into());
-        for it in &attachments {
-            let to = format!("to \"{}\"", it.link.name());
+        for attachment in &attachments {
+            let to = format!("to \"{}\"", attachment.link.name());
             // Put the link's index in the text, so that the rules are reloaded when the link is recreated.
             // Loaded rules refer to a link by its index.
-            lines.push(format!("# link {}", it.link.index()));
-            let ends = enabled_ports(it.router)
+            lines.push(format!("# link {}", attachment.link.index()));
+            let ends = enabled_ports(attachment.router)
                 .flat_map(|port| addresses(port).map(|at| format!("{} . {at}", names::mac(port.mac))));
             lines.extend(with_set(&format!("ether type ip ether daddr . ip daddr {{}} fwd {to}"), ends));
-            lines
-                .extend(with_set(&format!("ether type arp ether daddr {{}} dup {to}"), macs(it).into_iter()));
+            lines.extend(with_set(
+                &format!("ether type arp ether daddr {{}} dup {to}"),
+                macs(attachment).into_iter(),
+            ));
             lines.push(format!("{TO_ALL} dup {to}"));
         }
         let hook = |name: &str| {
@@ -272,9 +276,12 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
         lines.push(format!("ether type {CLAIM_TYPE:#x} jump claims_{index}"));
         // Skip frames from this node's guests, because the egress hook has already distributed them.
-        lines.extend(with_set("ether saddr {} accept", attachments.iter().flat_map(|it| macs(it))));
+        lines.extend(with_set(
+            "ether saddr {} accept",
+            attachments.iter().flat_map(|attachment| macs(attachment)),
+        ));
         lines.extend([jump, "}".into()]);
-        lines.extend(attachments.iter().map(|it| it.link.name()).map(|link| {
+        lines.extend(attachments.iter().map(|attachment| attachment.link.name()).map(|link| {
             let hook = format!("type filter hook ingress device \"{link}\" priority 0; policy drop;");
             format!("chain from_{link} {{\n{hook}\nether saddr != @superseded fwd to \"{uplink}\"\n}}")
         }));
@@ -290,16 +297,20 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
         return Ok((Cow::Borrowed(order), vec![]));
     }
     let bridged = || order.routers.values().filter_map(|router| Some((router, router.lan.as_ref()?)));
-    let subnets = bridged().flat_map(|(router, _)| router.segments.values()).flat_map(|it| &it.subnets);
-    let gateways = subnets.filter(|it| !it.options.has_no_gateway).map(|it| it.gateway);
+    let subnets =
+        bridged().flat_map(|(router, _)| router.segments.values()).flat_map(|segment| &segment.subnets);
+    let gateways = subnets.filter(|subnet| !subnet.options.has_no_gateway).map(|subnet| subnet.gateway);
     let mut vital: BTreeSet<IpAddr> = bridged().flat_map(|(_, lan)| lan.servers.iter().copied()).collect();
-    vital.extend(gateways.chain(order.uplinks.iter().filter_map(|it| it.gateway.map(IpAddr::V4))));
+    vital.extend(gateways.chain(order.uplinks.iter().filter_map(|uplink| uplink.gateway.map(IpAddr::V4))));
     let mut macs: BTreeSet<String> = seen::links()?.iter().filter_map(LinkRow::mac).map(names::mac).collect();
     macs.extend(seen::neighbour_macs(&vital)?);
     let (mut order, mut errors) = (order.clone(), Vec::new());
-    let segments =
-        order.routers.values_mut().filter(|it| it.lan.is_some()).flat_map(|it| it.segments.values_mut());
-    for port in segments.flat_map(|it| &mut it.here).filter(|port| !port.filter.is_disabled) {
+    let segments = order
+        .routers
+        .values_mut()
+        .filter(|router| router.lan.is_some())
+        .flat_map(|router| router.segments.values_mut());
+    for port in segments.flat_map(|segment| &mut segment.here).filter(|port| !port.filter.is_disabled) {
         let address = addresses(port).find(|at| vital.contains(at)).map(|at| at.to_string());
         if let Some(address) = address.or_else(|| macs.get(&names::mac(port.mac)).cloned()) {
             port.filter.is_disabled = true;

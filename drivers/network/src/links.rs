@@ -136,13 +136,18 @@ impl Links {
                 continue;
             }
             wanted.add_segment(place, *number, segment);
-            if router.shared.iter().any(|at| segment.subnets.iter().any(|it| it.range.contains((*at).into())))
+            if router
+                .shared
+                .iter()
+                .any(|at| segment.subnets.iter().any(|subnet| subnet.range.contains((*at).into())))
             {
                 wanted.flood(*number, router);
             }
             // The kernel refuses an IPv6 next hop that is the router itself.
-            for route in
-                router.routes.iter().filter(|it| segment.services.iter().all(|own| own.address != it.via))
+            for route in router
+                .routes
+                .iter()
+                .filter(|route| segment.services.iter().all(|own| own.address != route.via))
             {
                 if segment.subnets.iter().any(|subnet| subnet.range.contains(route.via)) {
                     let way = format!("via {} dev {}", route.via, names::bridge(*number));
@@ -226,7 +231,7 @@ impl Links {
     /// cache: it would name the former holder of a shared address, and swallow the new holder's announcement.
     fn flood(&mut self, segment: NetNumber, router: &Router) {
         let tunnel = names::tunnel(segment);
-        let nodes = router.segments.values().flat_map(|it| &it.elsewhere).map(|port| port.node);
+        let nodes = router.segments.values().flat_map(|segment| &segment.elsewhere).map(|port| port.node);
         self.destinations
             .extend(nodes.map(|node| (Remote { link: tunnel.clone(), mac: FLOOD.into() }, node)));
         if let Some(place) = self.links.get_mut(&tunnel).and_then(|link| link.place.as_mut()) {

@@ -96,7 +96,9 @@ pub(crate) fn tunnel(segment: NetNumber) -> String {
 }
 
 pub(crate) fn is_tunnel(link: &str) -> bool {
-    link.strip_prefix("vx").and_then(|it| it.parse().ok()).is_some_and(|it| tunnel(NetNumber(it)) == link)
+    link.strip_prefix("vx")
+        .and_then(|digits| digits.parse().ok())
+        .is_some_and(|number| tunnel(NetNumber(number)) == link)
 }
 
 pub(crate) fn ovs_port(tunnel_id: u32) -> String {

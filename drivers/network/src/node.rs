@@ -367,7 +367,8 @@ const TABLE_SHARES: u32 = 16;
 fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surroundings {
     let own_address = config.own_address;
     let here = order.routers.values().flat_map(|router| &router.floating);
-    let forwards = here.flat_map(|it| it.forwards().iter().map(|forward| (it.address, forward)));
+    let forwards =
+        here.flat_map(|floating| floating.forwards().iter().map(|forward| (floating.address, forward)));
     let tcp = forwards.filter(|(_, forward)| forward.protocol == ForwardProtocol::Tcp);
     let mut tenants = order.tenants.clone();
     // `nf_conntrack_max` does not exist until the first firewall rules have loaded the conntrack module.

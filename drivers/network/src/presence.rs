@@ -52,7 +52,7 @@ impl Presence {
     /// the last result stands.
     pub(crate) fn locate(&mut self, router: &Router) -> Result<(), NetworkError> {
         let targets: BTreeSet<_> =
-            router.floating.iter().filter_map(|it| shared_target(router, it)).collect();
+            router.floating.iter().filter_map(|floating| shared_target(router, floating)).collect();
         self.held.retain(|address| targets.contains(address));
         for (number, segment) in &router.segments {
             for subnet in &segment.subnets {

@@ -180,15 +180,16 @@ pub fn only_address() -> Option<IpAddr> {
 
 /// Returns `None` if a second interface is up: it may be about to get an address and a default route by DHCP.
 fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
-    let is_for_guests =
-        |row: &LinkRow| ["scp", "virbr", names::PORT_PREFIX].iter().any(|it| row.name().starts_with(it));
+    let is_for_guests = |row: &LinkRow| {
+        ["scp", "virbr", names::PORT_PREFIX].iter().any(|prefix| row.name().starts_with(prefix))
+    };
     let own = rows.iter().filter(|row| row.has_flag("UP") && !row.is_internal() && !is_for_guests(row));
     let up: Vec<&LinkRow> = own.filter(|row| row.master.is_none()).collect();
     let [link] = up[..] else { return None };
     let mut addresses = link
         .addr_info
         .iter()
-        .filter_map(|it| it.local)
+        .filter_map(|info| info.local)
         .filter(|it| matches!(it, IpAddr::V4(it) if !it.is_link_local()));
     addresses.next().filter(|_| addresses.next().is_none())
 }

@@ -110,7 +110,7 @@ impl TunnelLayer for Vxlan {
 
     fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError> {
         let replaced: BTreeSet<_> =
-            wanted.iter().map(|(remote, _)| remote).filter(|it| it.mac != FLOOD).collect();
+            wanted.iter().map(|(remote, _)| remote).filter(|remote| remote.mac != FLOOD).collect();
         let old = seen.difference(wanted).filter(|(remote, _)| !replaced.contains(remote));
         let old = old.map(|(Remote { link, mac }, node)| format!("fdb del {mac} dev {link} self dst {node}"));
         let new = wanted.difference(seen).map(|(Remote { link, mac }, node)| {

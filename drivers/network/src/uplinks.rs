@@ -58,7 +58,7 @@ impl Found {
     ) -> Result<Option<NetworkError>, NetworkError> {
         let (rows, mut refused) = (seen::links()?, None);
         for (name, link) in self.vlans.iter().filter(|(name, _)| rows.iter().all(|row| row.name() != *name)) {
-            self.devices.iter_mut().for_each(|device| drop(device.take_if(|it| it == name)));
+            self.devices.iter_mut().for_each(|device| drop(device.take_if(|device| device == name)));
             if let (Some(_), Kind::Vlan { id, on }) = (wanted.links.remove(name), link.kind.clone()) {
                 refused = Some(NetworkError::NoVlan { id, interface: on, why: error.to_string() });
             }

@@ -92,7 +92,8 @@ impl WireGuard {
             return Err(missing.clone());
         }
         let found = probe().and_then(|()| self.load_or_create_key());
-        (self.key, self.lacked) = (found.clone().ok(), found.clone().err().map(|it| (Instant::now(), it)));
+        (self.key, self.lacked) =
+            (found.clone().ok(), found.clone().err().map(|error| (Instant::now(), error)));
         found
     }
 

@@ -82,7 +82,7 @@ pub struct Issued {
 impl Account {
     /// Registers a new account, and thereby agrees to the CA's terms of service.
     pub async fn create(directory: &Directory) -> io::Result<Self> {
-        let contact = directory.contact.as_ref().map(|it| format!("mailto:{it}"));
+        let contact = directory.contact.as_ref().map(|contact| format!("mailto:{contact}"));
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
@@ -144,10 +144,9 @@ impl Account {
             let (mut challenge, mut dns_value, mut is_preauthorized) = (None, None, true);
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()? {
                 if authorization.status == AuthorizationStatus::Valid {
-                    is_preauthorized = !authorization
-                        .challenges
-                        .iter()
-                        .any(|it| it.r#type == kind && it.status == ChallengeStatus::Valid);
+                    is_preauthorized = !authorization.challenges.iter().any(|challenge| {
+                        challenge.r#type == kind && challenge.status == ChallengeStatus::Valid
+                    });
                 } else {
                     let offered = authorization.challenge(kind.clone()).ok_or(NO_CHALLENGE)?;
                     let key_authorization = offered.key_authorization().as_str().to_owned();
@@ -240,7 +239,7 @@ impl HttpClient for Outbound {
         let (parts, body) = request.into_parts();
         let request = self.0.request(parts.method, parts.uri.to_string()).headers(parts.headers);
         Box::pin(async move {
-            let body = body.collect().await.map(|it| it.to_bytes()).unwrap_or_default();
+            let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let response = request.body(body).send().await.map_err(|error| Error::Other(Box::new(error)))?;
             Ok(BytesResponse::from(hyper::Response::<reqwest::Body>::from(response)))
         })
@@ -274,8 +273,8 @@ fn explain(error: &Error) -> String {
 }
 
 fn advice(problem: &Problem) -> &'static str {
-    let mentions = |word: &str| problem.detail.as_deref().is_some_and(|it| it.contains(word));
-    match problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()).unwrap_or_default() {
+    let mentions = |word: &str| problem.detail.as_deref().is_some_and(|detail| detail.contains(word));
+    match problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or_default() {
         "externalAccountRequired" => "; set the CA's key with --acme-eab-id and --acme-eab-key",
         _ if mentions("xternal account") => "; check --acme-eab-id and --acme-eab-key",
         _ if mentions("TXT") => "; the CA must see the zone that --acme-dns-server updates",

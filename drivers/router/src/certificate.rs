@@ -35,7 +35,8 @@ pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
 pub(crate) fn describe(chain: &[CertificateDer<'static>]) -> io::Result<CertificateInfo> {
     let leaf = parse(chain.first().ok_or_else(|| invalid("there is no certificate"))?)?;
     let names = leaf.subject_alternative_name().ok().flatten();
-    let hosts: Vec<String> = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
+    let hosts: Vec<String> =
+        names.iter().flat_map(|name| &name.value.general_names).filter_map(host).collect();
     if hosts.is_empty() {
         return Err(invalid(
             "the certificate names no host: browsers require a subject alternative name (SAN), so request one that has it",
@@ -59,17 +60,20 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     })?;
     let parsed = certificates.iter().map(parse).collect::<io::Result<Vec<_>>>()?;
     let public = key.public_key();
-    let leaf = parsed.iter().position(|it| public.as_deref() == Some(it.public_key().raw)).ok_or_else(|| {
+    let leaf = parsed.iter().position(|certificate| public.as_deref() == Some(certificate.public_key().raw)).ok_or_else(|| {
         invalid("the private key does not belong to the certificate: use the key with which the certificate was requested")
     })?;
     let mut rest: Vec<usize> =
-        (0..parsed.len()).filter(|it| certificates[*it] != certificates[leaf]).collect();
+        (0..parsed.len()).filter(|index| certificates[*index] != certificates[leaf]).collect();
     let (mut order, mut last) = (vec![leaf], leaf);
-    while let Some(at) = rest.iter().position(|it| parsed[*it].subject() == parsed[last].issuer()) {
+    while let Some(at) = rest.iter().position(|index| parsed[*index].subject() == parsed[last].issuer()) {
         last = rest.remove(at);
         order.push(last);
     }
-    Ok(CertifiedKey::new(order.into_iter().chain(rest).map(|it| certificates[it].clone()).collect(), key))
+    Ok(CertifiedKey::new(
+        order.into_iter().chain(rest).map(|index| certificates[index].clone()).collect(),
+        key,
+    ))
 }
 
 /// Reads the certificates, and fails unless there is at least one.
@@ -98,7 +102,11 @@ fn read_key(pem: &str) -> io::Result<PrivateKeyDer<'static>> {
 /// Removes byte order marks and indentation, and separates files that were joined without a line break.
 fn tidy(pem: &str) -> String {
     let pem = pem.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
-    pem.split(['\r', '\n']).map(str::trim).filter(|it| !it.is_empty()).flat_map(|it| [it, "\n"]).collect()
+    pem.split(['\r', '\n'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .flat_map(|line| [line, "\n"])
+        .collect()
 }
 
 fn parse<'a>(der: &'a CertificateDer<'_>) -> io::Result<X509Certificate<'a>> {
@@ -111,7 +119,9 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         GeneralName::IPAddress(bytes) => {
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|it| it.to_string())
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+                .ok()
+                .map(|address| address.to_string())
         }
         _ => None,
     }

@@ -22,10 +22,10 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
             });
         }
     }
-    let is_refused = findings.all.iter().any(|it| it.severity == Severity::Blocker);
-    let database = composition.databases.managed.iter().find_map(|it| {
-        let extensions = BTreeSet::from_iter(it.stock.extension.clone());
-        Some(DatabaseNeed { engine: it.engine, product: it.engine?.product(), extensions })
+    let is_refused = findings.all.iter().any(|finding| finding.severity == Severity::Blocker);
+    let database = composition.databases.managed.iter().find_map(|database| {
+        let extensions = BTreeSet::from_iter(database.stock.extension.clone());
+        Some(DatabaseNeed { engine: database.engine, product: database.engine?.product(), extensions })
     });
     let reason = if is_refused {
         "A push refuses this Compose file as it is."

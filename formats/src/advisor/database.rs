@@ -176,7 +176,7 @@ impl Engines {
         findings: &mut Findings,
     ) -> Option<DatabaseNeed> {
         let dump = input.dump;
-        std::mem::take(&mut self.services).into_iter().for_each(|it| findings.add(it));
+        std::mem::take(&mut self.services).into_iter().for_each(|finding| findings.add(finding));
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
             if dump.tables == 0 {
@@ -190,15 +190,17 @@ impl Engines {
         // its rows.
         self.read_sql_files(scope, dump, findings);
         let all_stated = || settings.databases.iter().flatten();
-        for name in all_stated().filter(|it| it.engine.is_none()).filter_map(|it| it.name.as_ref()) {
+        for name in
+            all_stated().filter(|stated| stated.engine.is_none()).filter_map(|stated| stated.name.as_ref())
+        {
             let message =
                 format!("the configuration binds the service {name}, which has to be a database here");
             let engine = engine_in_name(name.as_str()).map_or("ENGINE", Engine::word);
             let advice = format!("Create it before the push: scpctl db create {name} --engine {engine}");
             findings.add(Observation::warning(Subject::Database, message, advice));
         }
-        let stated =
-            all_stated().find_map(|it| it.engine.or_else(|| engine_in_name(it.name.as_ref()?.as_str())));
+        let stated = all_stated()
+            .find_map(|stated| stated.engine.or_else(|| engine_in_name(stated.name.as_ref()?.as_str())));
         // If a variable holds the database URL, SQLite is only the fallback for when it is unset.
         let has_url = self.variable.as_ref().is_some_and(|(name, _)| name.contains("_UR"));
         let chosen = self.choose(dump, stated, findings);
@@ -243,7 +245,7 @@ impl Engines {
             None if settings.databases.as_ref().is_some_and(|all| !all.is_empty()) => None,
             None => return None,
         };
-        warning.into_iter().for_each(|it| findings.add(it));
+        warning.into_iter().for_each(|finding| findings.add(finding));
         findings.note_unknown("Which engine the database has. A dump settles that.");
         Some(DatabaseNeed { engine: None, product: DatabaseNeed::UNKNOWN, extensions: Default::default() })
     }
@@ -361,7 +363,7 @@ fn position(engine: Engine) -> usize {
 }
 
 fn merge(from: Findings, into: &mut Findings) {
-    from.all.into_iter().for_each(|it| into.add(it));
+    from.all.into_iter().for_each(|finding| into.add(finding));
     into.unknown.extend(from.unknown);
     into.extensions.extend(from.extensions);
 }

@@ -71,12 +71,13 @@ fn python_dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
         found.extend(name(item).map(|name| (name, scope.place_of("setup.py", item))));
     }
     let project: Option<toml::Table> = scope.index.text("pyproject.toml").parse().ok();
-    let listed = project.as_ref().and_then(|it| it.get("project")?.get("dependencies")?.as_array());
+    let listed = project.as_ref().and_then(|project| project.get("project")?.get("dependencies")?.as_array());
     for item in listed.into_iter().flatten().filter_map(toml::Value::as_str) {
         found.extend(name(item).map(|name| (name, scope.place_of("pyproject.toml", item))));
     }
-    let poetry =
-        project.as_ref().and_then(|it| it.get("tool")?.get("poetry")?.get("dependencies")?.as_table());
+    let poetry = project
+        .as_ref()
+        .and_then(|project| project.get("tool")?.get("poetry")?.get("dependencies")?.as_table());
     for (item, _) in poetry.into_iter().flatten().filter(|(_, version)| version.get("optional").is_none()) {
         found.extend(name(item).map(|name| (name, scope.place_of("pyproject.toml", item))));
     }

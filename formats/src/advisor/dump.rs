@@ -255,7 +255,8 @@ impl Scanner<'_> {
                 self.dump.findings.add(observation.at(place(offset)));
             }
             if self.accounts.len() < TABLES_MAX {
-                let position = tables::password_position(table.columns.iter().map(|it| it.name.as_str()));
+                let position =
+                    tables::password_position(table.columns.iter().map(|column| column.name.as_str()));
                 self.accounts.insert(table.name, (position, 0));
             }
         }

@@ -142,7 +142,7 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
             continue;
         }
         if let Some(file) =
-            scope.index.files.iter().find(|file| places.iter().any(|it| it.eq_ignore_ascii_case(file)))
+            scope.index.files.iter().find(|file| places.iter().any(|place| place.eq_ignore_ascii_case(file)))
         {
             let message = format!("only Windows finds {file} under the name that this line includes");
             warn(
@@ -173,12 +173,13 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             && ["", "txt", "cron", "crontab", "tab"].contains(&&*path::extension(file))
     };
     let is_manual = |file: &str| {
-        depth(file) == 0 && ["readme", "install"].iter().any(|it| file.to_lowercase().starts_with(it))
+        depth(file) == 0 && ["readme", "install"].iter().any(|prefix| file.to_lowercase().starts_with(prefix))
     };
     let mut jobs: Vec<CronJob> = Vec::new();
     for file in scope.index.own(|file| is_crontab(file) || is_manual(file)) {
         for (line, text) in (1..).zip(scope.index.text(file).lines()) {
-            let Some(entry) = CRON_LINE.captures(text).filter(|it| it[1].contains(['*', '@'])) else {
+            let Some(entry) = CRON_LINE.captures(text).filter(|captures| captures[1].contains(['*', '@']))
+            else {
                 continue;
             };
             let schedule = entry[1].split_whitespace().collect::<Vec<_>>().join(" ");

@@ -115,7 +115,8 @@ impl<'a> Scope<'a> {
             (index.own(|file| !path::parent(file).starts_with('.')).into_iter())
                 .filter_map(|file| Some((file.to_owned(), server_syntax(file, runtime)?)))
                 .collect();
-        let code_files = sources.iter().filter(|(_, it)| !matches!(it, Syntax::Plain | Syntax::Xml)).count();
+        let code_files =
+            sources.iter().filter(|(_, syntax)| !matches!(syntax, Syntax::Plain | Syntax::Xml)).count();
         (Self { index, runtime, is_product: code_files > SMALL_FILES_MAX }, sources)
     }
 
@@ -170,13 +171,14 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     if verdict::is_persistent(input, &settings, &findings) {
         // Drop the shared directories, because configuring any would make the application disposable instead
         // of persistent. List those outside the package as `writable` instead, or they would be read-only.
-        let outside = settings.shared.take().into_iter().flatten().filter(|it| it.path.starts_with('/'));
+        let outside =
+            settings.shared.take().into_iter().flatten().filter(|directory| directory.path.starts_with('/'));
         if settings.runtime != Some(Runtime::Oci.into()) {
-            let outside: Vec<String> = outside.map(|it| it.path).collect();
+            let outside: Vec<String> = outside.map(|directory| directory.path).collect();
             settings.writable = settings.writable.take().or((!outside.is_empty()).then_some(outside));
         }
     } else {
-        std::mem::take(&mut findings.unless_persistent).into_iter().for_each(|it| findings.add(it));
+        std::mem::take(&mut findings.unless_persistent).into_iter().for_each(|finding| findings.add(finding));
     }
     Ok(verdict::conclude(input, runtime, database, settings, findings))
 }

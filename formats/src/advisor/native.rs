@@ -134,7 +134,8 @@ impl Native {
         match source.syntax {
             Syntax::Php => {
                 self.visit_extensions(scope, source);
-                let is_call = |it: &regex::Match<'_>| it.as_str() == "`" || source.is_global_call(it.start());
+                let is_call =
+                    |found: &regex::Match<'_>| found.as_str() == "`" || source.is_global_call(found.start());
                 self.visit_commands(scope, source, PHP_RUN.find_iter(&source.code).filter(is_call));
             }
             Syntax::Plain | Syntax::Xml if path::file_name(source.file) == "Aptfile" => {
@@ -159,9 +160,9 @@ impl Native {
             Syntax::Class if CAN_RUN.is_match(&source.text) => self.visit_names(scope, source),
             _ if CAN_RUN.is_match(&source.text) => {
                 // Check the receiver, because `exec` is also a method of regular expressions and databases.
-                let is_call = |it: &regex::Match<'_>| {
-                    let receiver = before(&source.code, it.start(), 15);
-                    !it.as_str().starts_with("exec")
+                let is_call = |found: &regex::Match<'_>| {
+                    let receiver = before(&source.code, found.start(), 15);
+                    !found.as_str().starts_with("exec")
                         || !receiver.ends_with('.')
                         || ["rocess.", "cp.", "Runtime()."].iter().any(|end| receiver.ends_with(end))
                 };
@@ -260,8 +261,9 @@ impl Native {
     /// time.
     fn visit_names(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
         for (offset, string) in source.strings_from(0) {
-            let is_path =
-                ["/usr/bin/", "/usr/local/bin/", "/usr/lib/cgi-bin/"].iter().any(|it| string.starts_with(it));
+            let is_path = ["/usr/bin/", "/usr/local/bin/", "/usr/lib/cgi-bin/"]
+                .iter()
+                .any(|prefix| string.starts_with(prefix));
             let is_needed = |name: &&str| match is_path {
                 true => !HARMLESS_PROGRAMS.split_whitespace().any(|harmless| harmless == *name),
                 false => PROGRAMS.iter().any(|(known, _)| known == name) || string.starts_with("convert -"),

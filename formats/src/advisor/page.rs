@@ -82,7 +82,7 @@ fn ranking(survey: &Survey) -> Markup {
 fn application(analysis: &Analysis) -> Markup {
     let (capacity, risks) = (&analysis.capacity, analysis.risks());
     let warnings = analysis.with_severity(Severity::Warning);
-    let mut subjects: Vec<&str> = warnings.iter().map(|it| it.subject.title()).collect();
+    let mut subjects: Vec<&str> = warnings.iter().map(|warning| warning.subject.title()).collect();
     subjects.dedup();
     html! {
         section id=(analysis.name) {

@@ -58,7 +58,7 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
         .runtime
         .as_ref()
         .and_then(|choice| choice.root.as_ref())
-        .filter(|it| scp_model::root::Recipe::named(it.as_str()).is_none())
+        .filter(|root| scp_model::root::Recipe::named(root.as_str()).is_none())
     {
         script +=
             &format!("# First an administrator adds the runtime, once: scpctl app runtime add {root}\n");
@@ -67,7 +67,7 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
     if stated.is_none() && has_unknown_engine(analysis) {
         script += "# The application needs a database: add --db postgres or --db mysql.\n";
     }
-    if let Some(database) = stated.filter(|it| it.engine.is_some()) {
+    if let Some(database) = stated.filter(|database| database.engine.is_some()) {
         script +=
             &managed_database(analysis, database.name.as_ref().map_or(&analysis.name, |name| name.as_str()));
     }
@@ -83,11 +83,12 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
 }
 
 fn has_unknown_engine(analysis: &Analysis) -> bool {
-    analysis.database.as_ref().is_some_and(|it| it.product == DatabaseNeed::UNKNOWN)
+    analysis.database.as_ref().is_some_and(|database| database.product == DatabaseNeed::UNKNOWN)
 }
 
 fn managed_database(analysis: &Analysis, name: &str) -> String {
-    let Some((database, engine)) = analysis.database.as_ref().and_then(|it| Some((it, it.engine?.word())))
+    let Some((database, engine)) =
+        analysis.database.as_ref().and_then(|database| Some((database, database.engine?.word())))
     else {
         return String::new();
     };
@@ -135,7 +136,7 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
     }
     let mut files = "package.tar.zst";
     if let (MigrationPath::IaasDbaas, Some(engine)) =
-        (analysis.path, analysis.database.as_ref().and_then(|it| it.engine))
+        (analysis.path, analysis.database.as_ref().and_then(|database| database.engine))
     {
         script += &(managed_database(analysis, name) + &database_login(name, engine, dump) + "\n");
         files = "package.tar.zst database.env";

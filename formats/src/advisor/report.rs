@@ -311,7 +311,7 @@ impl Findings {
         } else if self
             .all
             .iter()
-            .filter(|it| (it.subject, it.severity) == (new.subject, new.severity))
+            .filter(|finding| (finding.subject, finding.severity) == (new.subject, new.severity))
             .count()
             < Self::MAX
         {
@@ -331,7 +331,7 @@ impl Findings {
     }
 
     pub fn has(&self, subject: Subject) -> bool {
-        self.all.iter().any(|it| it.subject == subject)
+        self.all.iter().any(|finding| finding.subject == subject)
     }
 }
 

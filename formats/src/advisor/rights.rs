@@ -83,15 +83,16 @@ pub(super) fn in_sql(
     }
     for (statement, (_, effect)) in STATEMENTS.iter().zip(WITHHELD) {
         // Skip psql's `\copy`, which uses the client's files, not the server's.
-        let offsets = statement.find_iter(sql).map(|it| it.start()).filter(|at| !sql[..*at].ends_with('\\'));
+        let offsets =
+            statement.find_iter(sql).map(|found| found.start()).filter(|at| !sql[..*at].ends_with('\\'));
         found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(effect))));
     }
-    let start = |it: &Captures<'_>| it.get_match().start();
-    for setting in SETTING.captures_iter(sql).filter(|it| is_statement(start(it))) {
+    let start = |captures: &Captures<'_>| captures.get_match().start();
+    for setting in SETTING.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let engine = if setting.get(1).is_some() { Engine::Postgres } else { Engine::Mysql };
         found.extend(server_setting(engine, &setting[2].to_lowercase()).map(|it| (start(&setting), it)));
     }
-    for extension in EXTENSION.captures_iter(sql).filter(|it| is_statement(start(it))) {
+    for extension in EXTENSION.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let name = extension[1].to_lowercase();
         if extensions::built_in().any(|allowed| allowed == name) && name != "plpgsql" {
             let note =
@@ -141,9 +142,13 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     };
     let mut found = in_sql(&source.text, is_statement, findings);
     if source.syntax == Syntax::Plain {
-        let options = SERVER_OPTION.captures_iter(&source.text).filter(|it| &it[1] != "pg_stat_statements");
-        found.extend(options.map(|it| {
-            (it.get_match().start(), withheld(&format!("the database server loads the plugin {}", &it[1])))
+        let options =
+            SERVER_OPTION.captures_iter(&source.text).filter(|captures| &captures[1] != "pg_stat_statements");
+        found.extend(options.map(|captures| {
+            (
+                captures.get_match().start(),
+                withheld(&format!("the database server loads the plugin {}", &captures[1])),
+            )
         }));
     }
     for (offset, observation) in found {

@@ -75,7 +75,7 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
     let entries = fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let entries = entries.map_err(|error| Error::unreadable(folder, &error))?;
     let mut names: Vec<String> =
-        entries.iter().map(|it| it.file_name().to_string_lossy().into_owned()).collect();
+        entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.retain(|name| {
         !name.starts_with('.') && !["__MACOSX", "Thumbs.db", "desktop.ini"].contains(&&**name)
     });
@@ -118,16 +118,20 @@ pub struct Survey {
 
 impl Survey {
     pub fn new(mut applications: Vec<Analysis>, skipped: Vec<Skipped>) -> Self {
-        applications.sort_by_key(|it| {
-            (it.effort, it.risk, it.findings.iter().filter(|it| it.severity != Severity::Note).count())
+        applications.sort_by_key(|application| {
+            (
+                application.effort,
+                application.risk,
+                application.findings.iter().filter(|finding| finding.severity != Severity::Note).count(),
+            )
         });
         let sum = |part: fn(&Capacity) -> u64| {
-            applications.iter().map(|it| part(&it.capacity)).fold(0, u64::saturating_add)
+            applications.iter().map(|application| part(&application.capacity)).fold(0, u64::saturating_add)
         };
         let capacity = Capacity {
-            vcpus: sum(|it| it.vcpus),
-            memory_mib: sum(|it| it.memory_mib),
-            storage_mib: sum(|it| it.storage_mib),
+            vcpus: sum(|capacity| capacity.vcpus),
+            memory_mib: sum(|capacity| capacity.memory_mib),
+            storage_mib: sum(|capacity| capacity.storage_mib),
             basis: "An estimate from default and stated sizes and from the sizes of dumps, not from measured load. It \
                     includes replicas, but no backups and no spare server."
                 .to_owned(),

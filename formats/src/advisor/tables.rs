@@ -102,14 +102,14 @@ pub(super) fn definitions(sql: &str) -> Vec<Table> {
 impl Table {
     /// The finding about the table's personal data, and the offset of the first such column.
     pub fn personal_data(&self) -> Option<(usize, Observation)> {
-        let categories: Vec<_> = self.columns.iter().map(|it| personal::category(&it.name)).collect();
+        let categories: Vec<_> = self.columns.iter().map(|column| personal::category(&column.name)).collect();
         let counts = |(column, category): &(&Column, &Option<&str>)| {
             !column.is_flag || **category == Some(personal::SPECIAL)
         };
         let all = || self.columns.iter().zip(&categories).filter(counts);
         // A postal address alone does not count as personal data, because it is just as often that of a
         // building.
-        all().find(|(_, category)| category.is_some_and(|it| it != "postal address"))?;
+        all().find(|(_, category)| category.is_some_and(|category| category != "postal address"))?;
         let found: Vec<(&Column, &str)> = all()
             .filter_map(|(column, category)| {
                 Some((column, category.or(personal::is_name(&column.name).then_some("name"))?))

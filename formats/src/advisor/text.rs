@@ -27,13 +27,14 @@ fn joined(lines: &[String]) -> String {
 impl Analysis {
     /// Returns the findings of this severity, except those that are only suspected.
     pub(super) fn with_severity(&self, severity: Severity) -> Vec<&Observation> {
-        self.findings.iter().filter(|it| it.severity == severity && !it.is_suspected).collect()
+        self.findings.iter().filter(|finding| finding.severity == severity && !finding.is_suspected).collect()
     }
 
     /// Returns all findings, grouped by section heading.
     pub(super) fn sections(&self) -> [(&'static str, Vec<&Observation>); 4] {
-        let mut suspected: Vec<&Observation> = self.findings.iter().filter(|it| it.is_suspected).collect();
-        suspected.sort_by_key(|it| it.subject);
+        let mut suspected: Vec<&Observation> =
+            self.findings.iter().filter(|finding| finding.is_suspected).collect();
+        suspected.sort_by_key(|finding| finding.subject);
         [
             ("What decides the path", self.with_severity(Severity::Blocker)),
             ("What to do or check", self.with_severity(Severity::Warning)),
@@ -97,17 +98,17 @@ impl Survey {
             ["NAME", "PATH", "RUNTIME", "DATABASE", "EFFORT", "RISK", "VCPUS", "MEMORY", "STORAGE"]
                 .map(String::from),
         ];
-        rows.extend(self.applications.iter().map(|it| {
+        rows.extend(self.applications.iter().map(|application| {
             [
-                it.name.clone(),
-                it.title().to_owned(),
-                it.runtime.as_deref().unwrap_or("-").to_owned(),
-                it.database.as_ref().map_or("-", |database| database.product).to_owned(),
-                it.effort.word().to_owned(),
-                it.risk.word().to_owned(),
-                it.capacity.vcpus.to_string(),
-                size(it.capacity.memory_mib),
-                size(it.capacity.storage_mib),
+                application.name.clone(),
+                application.title().to_owned(),
+                application.runtime.as_deref().unwrap_or("-").to_owned(),
+                application.database.as_ref().map_or("-", |database| database.product).to_owned(),
+                application.effort.word().to_owned(),
+                application.risk.word().to_owned(),
+                application.capacity.vcpus.to_string(),
+                size(application.capacity.memory_mib),
+                size(application.capacity.storage_mib),
             ]
         }));
         let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default() + 2;
@@ -120,7 +121,11 @@ impl Survey {
             format!("Together: {}.", self.capacity.summary()),
             self.capacity.basis.clone(),
         ]);
-        lines.extend(self.skipped.iter().map(|it| format!("Not analysed: {}: {}", it.package, it.error)));
+        lines.extend(
+            self.skipped
+                .iter()
+                .map(|skipped| format!("Not analysed: {}: {}", skipped.package, skipped.error)),
+        );
         joined(&lines)
     }
 }

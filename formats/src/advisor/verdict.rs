@@ -30,7 +30,7 @@ const REASONS_MAX: usize = 5;
 
 /// Whether the findings so far allow PaaS, and a push would then make the application persistent.
 pub(super) fn is_persistent(input: &Input<'_>, settings: &Settings, findings: &Findings) -> bool {
-    let is_paas = findings.all.iter().all(|it| it.requires == MigrationPath::Paas);
+    let is_paas = findings.all.iter().all(|finding| finding.requires == MigrationPath::Paas);
     is_paas && pushes_persistent(input, settings)
 }
 
@@ -49,8 +49,8 @@ pub(super) fn conclude(
 ) -> Analysis {
     add_unknowns(input, database.as_ref(), &settings, &mut findings);
     let mut all = findings.all;
-    all.sort_by_key(|it| (it.severity, std::cmp::Reverse(it.requires), it.subject));
-    let path = match all.iter().map(|it| it.requires).max().unwrap_or(MigrationPath::Paas) {
+    all.sort_by_key(|finding| (finding.severity, std::cmp::Reverse(finding.requires), finding.subject));
+    let path = match all.iter().map(|finding| finding.requires).max().unwrap_or(MigrationPath::Paas) {
         MigrationPath::IaasDbaas if database.is_none() => MigrationPath::Iaas,
         path => path,
     };
@@ -98,7 +98,7 @@ fn add_unknowns(
     findings.note_unknown(
         "What third-party code needs beyond what the package declares: vendor/ and the like are not read.",
     );
-    if database.is_some_and(|it| it.engine == Some(Engine::Mysql)) {
+    if database.is_some_and(|database| database.engine == Some(Engine::Mysql)) {
         findings.note_unknown(
             "Whether it relies on MySQL's lenient mode. If rows are refused in the trial, empty sql_mode.",
         );
@@ -115,14 +115,19 @@ fn add_unknowns(
 }
 
 fn reasons(analysis: &Analysis) -> Vec<String> {
-    let blockers = analysis.findings.iter().filter(|it| it.severity == Severity::Blocker);
-    let mut reasons: Vec<String> = blockers.take(REASONS_MAX).map(|it| sentence(&it.message)).collect();
+    let blockers = analysis.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
+    let mut reasons: Vec<String> =
+        blockers.take(REASONS_MAX).map(|finding| sentence(&finding.message)).collect();
     if let (MigrationPath::Paas, Some(runtime)) = (analysis.path, &analysis.runtime) {
         reasons.push(format!(
             "The runtime {runtime} fits, and nothing was found that needs a server of its own."
         ));
     }
-    if analysis.findings.iter().any(|it| [super::REFUSED, super::BAD_LINK].contains(&it.message.as_str())) {
+    if analysis
+        .findings
+        .iter()
+        .any(|finding| [super::REFUSED, super::BAD_LINK].contains(&finding.message.as_str()))
+    {
         reasons.push(
             "This advice is provisional: the package is not ready to run. Analyse it again when it is."
                 .to_owned(),
@@ -150,8 +155,10 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
 /// Estimates the migration effort: medium for a VM, high for a self-managed database. Warnings on three
 /// subjects raise it by one level.
 fn effort(path: MigrationPath, findings: &[Observation]) -> Level {
-    let warnings = findings.iter().filter(|it| it.severity == Severity::Warning && !it.is_suspected);
-    let has_many = warnings.map(|it| it.subject).collect::<std::collections::BTreeSet<_>>().len() >= 3;
+    let warnings =
+        findings.iter().filter(|finding| finding.severity == Severity::Warning && !finding.is_suspected);
+    let has_many =
+        warnings.map(|finding| finding.subject).collect::<std::collections::BTreeSet<_>>().len() >= 3;
     match (path, has_many) {
         (MigrationPath::Paas, false) => Level::Low,
         (MigrationPath::Paas, true) | (MigrationPath::IaasDbaas, false) => Level::Medium,
@@ -163,11 +170,11 @@ impl Analysis {
     /// The risks from which the level of risk is computed.
     pub fn risks(&self) -> Vec<&'static str> {
         let has = |subject: Subject, severity: Severity| {
-            self.findings.iter().any(|it| it.subject == subject && it.severity <= severity)
+            self.findings.iter().any(|finding| finding.subject == subject && finding.severity <= severity)
         };
-        let is_old = |it: &Observation| {
-            it.severity == Severity::Blocker
-                && (it.message.contains("in PHP 7.4") || it.message.contains("Python 2"))
+        let is_old = |observation: &Observation| {
+            observation.severity == Severity::Blocker
+                && (observation.message.contains("in PHP 7.4") || observation.message.contains("Python 2"))
         };
         let is_outdated = self.runtime.as_deref() == Some("php7.4") || self.findings.iter().any(is_old);
         let risks = [
@@ -182,7 +189,7 @@ impl Analysis {
 
     /// Number of VMs: two, unless the application has files or a database on its disk.
     pub(super) fn vm_count(&self) -> u64 {
-        let has_files = self.findings.iter().any(|it| it.subject == Subject::Files)
+        let has_files = self.findings.iter().any(|finding| finding.subject == Subject::Files)
             || self.settings.shared.as_ref().is_some_and(|shared| !shared.is_empty());
         if self.path == MigrationPath::IaasDbaas && !has_files { 2 } else { 1 }
     }
@@ -236,7 +243,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
             size(disk)
         ));
     }
-    let is_managed = |it: &DatabaseNeed| it.engine.is_some() || it.product == DatabaseNeed::UNKNOWN;
+    let is_managed = |need: &DatabaseNeed| need.engine.is_some() || need.product == DatabaseNeed::UNKNOWN;
     if analysis.database.as_ref().is_some_and(is_managed) && analysis.path != MigrationPath::Iaas {
         let storage = analysis.database_storage_mib;
         add(DATABASE_MEMBERS, 1, DATABASE_MEMORY_MIB, storage);

@@ -57,12 +57,15 @@ pub(super) fn inspect(
         Runtime::Oci => findings.note_unknown("What is inside the image: its layers are not read."),
         Runtime::Static | Runtime::Node | Runtime::Ruby => {}
     }
-    if findings.all.iter().any(|it| it.severity == super::Severity::Blocker) {
+    if findings.all.iter().any(|finding| finding.severity == super::Severity::Blocker) {
         return None;
     }
     let choice = settings.runtime.as_ref()?;
-    let version =
-        choice.root.as_ref().and_then(|name| Recipe::named(name.as_str())).map_or("", |it| it.version);
+    let version = choice
+        .root
+        .as_ref()
+        .and_then(|name| Recipe::named(name.as_str()))
+        .map_or("", |recipe| recipe.version);
     let provided = match runtime {
         Runtime::Php => format!("PHP {version} in Apache"),
         Runtime::Python => format!("Python {version}"),
@@ -74,8 +77,8 @@ pub(super) fn inspect(
     };
     let provided = provided.split_whitespace().collect::<Vec<_>>().join(" ");
     let note = Observation::note(Subject::Runtime, format!("the runtime {choice} fits: {provided}"));
-    let evidence = detection.findings.iter().find(|it| it.topic == Topic::Runtime);
-    findings.add(Observation { file: evidence.map(|it| it.file.clone()), ..note });
+    let evidence = detection.findings.iter().find(|finding| finding.topic == Topic::Runtime);
+    findings.add(Observation { file: evidence.map(|finding| finding.file.clone()), ..note });
     Some(choice.to_string())
 }
 
@@ -90,17 +93,17 @@ fn select_version(
 ) {
     let recipes = || Software::Language(runtime).recipes();
     let is_stated = settings.runtime.as_ref().is_some_and(|choice| choice.root.is_some());
-    if is_stated || recipes().rev().take(2).all(|it| required.admits(it.version)) {
+    if is_stated || recipes().rev().take(2).all(|recipe| required.admits(recipe.version)) {
         return;
     }
     let message = format!("the package requires {runtime} {}", required.constraint);
-    let observation = match recipes().rfind(|it| required.admits(it.version)) {
+    let observation = match recipes().rfind(|recipe| required.admits(recipe.version)) {
         Some(recipe) => {
             settings.runtime = recipe.name().as_str().parse().ok();
             Observation::note(Subject::Runtime, message)
         }
         None => {
-            let versions: Vec<&str> = recipes().map(|it| it.version).collect();
+            let versions: Vec<&str> = recipes().map(|recipe| recipe.version).collect();
             let message = format!("{message}, and the runtimes have {}", versions.join(", "));
             Observation::needs_vm(Subject::Runtime, message, IMAGE_ADVICE)
         }
@@ -144,15 +147,15 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         findings.add(observation.at(SourceLine { file: construct.file.clone(), line: construct.line }));
     }
     if is_old {
-        let first = found.constructs.iter().find(|it| it.removed_in == 8);
+        let first = found.constructs.iter().find(|construct| construct.removed_in == 8);
         let warning = Observation::warning(
             Subject::Runtime,
             "the application needs PHP 7.4, which gets no security updates",
             "Plan an upgrade to PHP 8",
         );
         findings.add(Observation {
-            file: first.map(|it| it.file.clone()),
-            line: first.and_then(|it| it.line),
+            file: first.map(|construct| construct.file.clone()),
+            line: first.and_then(|construct| construct.line),
             ..warning
         });
     }
@@ -164,9 +167,10 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
         let text = Some(scope.index.text(file)).filter(|text| PYTHON_2.is_match(text))?;
         let source = super::Source::new(file, super::Syntax::Python, text);
         // An indented import is probably conditional, with a fallback.
-        let is_certain =
-            |it: &regex::Match<'_>| it.as_str().starts_with("import") || !it.as_str().contains("import");
-        PYTHON_2.find_iter(&source.code).find(is_certain).map(|it| SourceLine::of(&source, it.start()))
+        let is_certain = |found: &regex::Match<'_>| {
+            found.as_str().starts_with("import") || !found.as_str().contains("import")
+        };
+        PYTHON_2.find_iter(&source.code).find(is_certain).map(|found| SourceLine::of(&source, found.start()))
     };
     for place in files.iter().filter_map(old_syntax) {
         let is_optional = scope.is_optional(&place.file);

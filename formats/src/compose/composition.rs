@@ -64,7 +64,7 @@ impl Prepared {
         match file.map(str::to_owned) {
             Some(file)
                 if has_options
-                    || before.map_or_else(|| self.has_no_code(), |it| is_composed(&it.program)) =>
+                    || before.map_or_else(|| self.has_no_code(), |before| is_composed(&before.program)) =>
             {
                 self.stated.compose.file = Some(file);
                 self.stated.compose.variables.append(&mut self.vars);
@@ -94,8 +94,8 @@ impl Prepared {
     fn has_no_code(&self) -> bool {
         self.stated.runtime.is_none()
             && self.stated.command.is_none()
-            && SOURCE_MARKERS.iter().all(|it| self.package.tree().file(it).is_none())
-            && self.detect(&Settings::default()).is_err_and(|it| it.kind == ErrorKind::Detection)
+            && SOURCE_MARKERS.iter().all(|marker| self.package.tree().file(marker).is_none())
+            && self.detect(&Settings::default()).is_err_and(|error| error.kind == ErrorKind::Detection)
     }
 
     fn compose(&mut self, before: Option<&v1::App>) -> Result<()> {
@@ -114,11 +114,12 @@ impl Prepared {
             let remedy = "List the application's containers under the key services, or add their --profile";
             project.report.refuse(&project.place, "the file has no service to run", remedy);
         }
-        let mounts = project.services.values().flat_map(|it| it.spec.mounts.values());
+        let mounts = project.services.values().flat_map(|service| service.spec.mounts.values());
         let mounted: BTreeSet<&str> =
-            mounts.filter(|it| it.kind == PACKAGE).map(|it| it.source.as_str()).collect();
-        let is_needed =
-            |name: &str| mounted.iter().any(|it| path::is_within(name, it) || path::is_within(it, name));
+            mounts.filter(|mount| mount.kind == PACKAGE).map(|mount| mount.source.as_str()).collect();
+        let is_needed = |name: &str| {
+            mounted.iter().any(|source| path::is_within(name, source) || path::is_within(source, name))
+        };
         self.warnings.extend(self.package.select(self.folder.as_deref(), &is_needed)?);
         self.local_files.iter().for_each(|file| self.package.omit_local(file));
         project.check_mounted(&self.package);
@@ -144,7 +145,7 @@ impl Prepared {
                 Some(read::local_file(&real, &real.metadata().map_err(unreadable)?))
             }
         };
-        file.map(|it| it.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
+        file.map(|file| file.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
     }
 
     /// Whether a directory has content. A database's directory is often unreadable for the user. Files such
@@ -152,10 +153,13 @@ impl Prepared {
     fn has_files(&self, directory: &str) -> bool {
         let Some(folder) = &self.folder else {
             let mut names = self.package.tree().files().map(|it| it.0);
-            return names.any(|it| path::is_within(it, directory) && !path::file_name(it).starts_with('.'));
+            return names
+                .any(|name| path::is_within(name, directory) && !path::file_name(name).starts_with('.'));
         };
         match folder.join(directory).read_dir() {
-            Ok(entries) => entries.flatten().any(|it| !it.file_name().to_string_lossy().starts_with('.')),
+            Ok(entries) => {
+                entries.flatten().any(|entry| !entry.file_name().to_string_lossy().starts_with('.'))
+            }
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         }
     }
@@ -165,7 +169,8 @@ impl Project {
     fn check_mounted(&mut self, package: &Package) {
         let tree = package.tree();
         for service in self.services.values() {
-            for mount in service.spec.mounts.values().filter(|it| it.kind == PACKAGE && !it.source.is_empty())
+            for mount in
+                service.spec.mounts.values().filter(|mount| mount.kind == PACKAGE && !mount.source.is_empty())
             {
                 let (place, source) = (&service.place, &mount.source);
                 let is_missing = !tree.entries.contains_key(source);
@@ -188,7 +193,7 @@ impl Project {
                 }
             }
         }
-        for file in self.sources.iter().filter(|it| tree.file(it).is_some()) {
+        for file in self.sources.iter().filter(|source| tree.file(source).is_some()) {
             let message = format!("{file} is mounted, so it is stored in the package, which is not sealed");
             self.report.warn(
                 &self.place,
@@ -215,7 +220,7 @@ impl Project {
             all.services.insert(name, spec);
         }
         all.findings = self.report.findings;
-        all.findings.sort_by_key(|it| (it.file.clone(), it.line));
+        all.findings.sort_by_key(|finding| (finding.file.clone(), finding.line));
         all
     }
 }

@@ -76,8 +76,8 @@ impl Service {
     /// client, as a backup job does.
     pub(super) fn engine(&self) -> Option<Engine> {
         let program = self.spec.entrypoint.iter().chain(&self.spec.command).flatten().next();
-        let is_server = program.is_none_or(|it| {
-            it.starts_with('-') || matches!(it.as_str(), "postgres" | "mysqld" | "mariadbd")
+        let is_server = program.is_none_or(|program| {
+            program.starts_with('-') || matches!(program.as_str(), "postgres" | "mysqld" | "mariadbd")
         });
         match path::file_name(self.image().0) {
             "postgres" | "postgresql" | "postgis" | "pgvector" | "timescaledb" if is_server => {
@@ -89,7 +89,7 @@ impl Service {
     }
 
     fn variable(&self, names: &[&str]) -> Option<&String> {
-        names.iter().find_map(|name| self.env.get(*name).filter(|it| !it.is_empty()))
+        names.iter().find_map(|name| self.env.get(*name).filter(|value| !value.is_empty()))
     }
 
     /// The name of the database that the container image creates, unless it is a system database of the engine.
@@ -99,7 +99,7 @@ impl Service {
             Engine::Mysql => ["MARIADB_DATABASE", "MYSQL_DATABASE"],
         };
         self.variable(&names)
-            .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::names::is_reserved(it))
+            .filter(|name| Name::new(name.as_str()).is_ok() && !scp_model::database::names::is_reserved(name))
     }
 
     /// The value of a variable, or the contents of the mounted file that its `_FILE` variant names.
@@ -142,23 +142,26 @@ impl Service {
     /// The oldest managed version that can replace the image's version. Software for PostgreSQL 11 may read
     /// catalogs that 12 dropped.
     fn version(&self, engine: Engine) -> Option<&'static str> {
-        let numbers = |text: &str| text.split('.').map_while(|it| it.parse().ok()).collect::<Vec<u32>>();
+        let numbers = |text: &str| text.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
         let mut wanted = numbers(self.image().1.split('-').next()?);
         let (length, oldest) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
         wanted.truncate(length);
         wanted.first().filter(|major| **major >= oldest)?;
-        Software::Engine(engine).recipes().map(|it| it.version).find(|it| numbers(it) >= wanted)
+        Software::Engine(engine)
+            .recipes()
+            .map(|recipe| recipe.version)
+            .find(|version| numbers(version) >= wanted)
     }
 
     /// Translates the service's `TZ` variable, which determines what `NOW()` returns, into an engine setting.
     fn time_zone(&self, engine: Engine) -> Option<(String, String)> {
-        let zone = self.variable(&["TZ"]).filter(|it| settings::is_zone_name(it))?;
+        let zone = self.variable(&["TZ"]).filter(|zone| settings::is_zone_name(zone))?;
         Some((settings::find(engine, "timezone")?.name.to_owned(), zone.clone()))
     }
 
     /// The engine's settings for the service's arguments, or `None` if an argument has no equivalent.
     fn settings(&self, engine: Engine) -> Option<Vec<(String, String)>> {
-        let arguments = self.spec.command.iter().flatten().map(|it| it.trim_start_matches('-'));
+        let arguments = self.spec.command.iter().flatten().map(|argument| argument.trim_start_matches('-'));
         let setting = |argument: &str| {
             let (name, value) = argument.split_once('=')?;
             let setting = settings::find(engine, name)
@@ -166,26 +169,26 @@ impl Service {
             Some((setting.name.to_owned(), setting.values.parse(value, DATABASE_MEMORY_MIB)?))
         };
         arguments
-            .filter(|it| !is_listed(PLAIN_ARGUMENTS, &it.to_lowercase().replace('_', "-")))
+            .filter(|argument| !is_listed(PLAIN_ARGUMENTS, &argument.to_lowercase().replace('_', "-")))
             .map(setting)
             .collect()
     }
 
     /// Whether `other` mounts a volume or folder that this service can write to.
     fn shares_data(&self, other: &v1::AppService) -> bool {
-        let mut own = self.spec.mounts.values().filter(|it| !it.read_only && !it.source.is_empty());
-        own.any(|own| other.mounts.values().any(|it| it.kind == own.kind && it.source == own.source))
+        let mut own = self.spec.mounts.values().filter(|mount| !mount.read_only && !mount.source.is_empty());
+        own.any(|own| other.mounts.values().any(|mount| mount.kind == own.kind && mount.source == own.source))
     }
 }
 
 fn is_listed(list: &str, word: &str) -> bool {
-    list.split(' ').any(|it| it == word)
+    list.split(' ').any(|listed| listed == word)
 }
 
 /// The database in a URL such as `postgres://user@HOST:5432/NAME?options`.
 fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
     let (authority, rest) = url.contains("://").then(|| LoginUrl::read(url).place())?.split_once('/')?;
-    rest.split('?').next().filter(|it| !it.is_empty() && authority.split(':').next() == Some(host))
+    rest.split('?').next().filter(|path| !path.is_empty() && authority.split(':').next() == Some(host))
 }
 
 impl Project {
@@ -198,7 +201,7 @@ impl Project {
         read_file: ReadFile<'_>,
     ) -> Databases {
         let mut all = Databases {
-            record: before.map(|it| it.stated.clone()).unwrap_or_default(),
+            record: before.map(|before| before.stated.clone()).unwrap_or_default(),
             ..Databases::default()
         };
         all.record.retain(|key, _| key.starts_with("database."));
@@ -217,7 +220,7 @@ impl Project {
             if form == Form::Container {
                 continue;
             }
-            if all.managed.iter().any(|it| it.engine == Some(engine)) {
+            if all.managed.iter().any(|database| database.engine == Some(engine)) {
                 let message = format!("an application has only one managed {}", engine.product());
                 self.report.refuse(&service.place, message, "Name the other service with --container-db");
             }
@@ -243,15 +246,15 @@ impl Project {
         before: Option<&v1::App>,
         has_files: &dyn Fn(&str) -> bool,
     ) -> Option<(Form, Engine)> {
-        let (service, earlier) = (&self.services[name], before.and_then(|it| self.earlier(name, it)));
+        let (service, earlier) = (&self.services[name], before.and_then(|before| self.earlier(name, before)));
         let engine = service.engine().or(earlier.map(|it| it.1))?;
         let lists = [(Form::Container, &options.containers), (Form::Managed, &options.managed)];
-        let stated = lists.iter().find(|list| list.1.iter().any(|it| it == name)).map(|list| list.0);
+        let stated = lists.iter().find(|list| list.1.iter().any(|listed| listed == name)).map(|list| list.0);
         let obstacle = self.obstacle(name, engine, has_files);
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
         let form = earlier.map(|it| it.0).or(stated).unwrap_or(detected);
         let (place, report) = (&service.place, &mut self.report);
-        if stated.is_some_and(|it| it != form)
+        if stated.is_some_and(|stated| stated != form)
             || earlier.is_some_and(|it| it.0 == Form::Managed && it.1 != engine)
         {
             let remedy = "Push the file under another --name, and move the data with a dump";
@@ -295,9 +298,10 @@ impl Project {
         let (service, program) = (&self.services[name], &before.program);
         // Other API clients do not record the choice between container and managed database, so infer it from
         // the deployed application.
-        if program.database_hosts.iter().any(|it| it == name) {
-            let bound = || before.databases.iter().filter_map(|it| Engine::from_word(&it.engine));
-            let engine = bound().find(|it| Some(*it) == service.engine()).or_else(|| bound().next())?;
+        if program.database_hosts.iter().any(|host| host == name) {
+            let bound = || before.databases.iter().filter_map(|database| Engine::from_word(&database.engine));
+            let engine =
+                bound().find(|engine| Some(*engine) == service.engine()).or_else(|| bound().next())?;
             return Some((Form::Managed, engine));
         }
         let engine = service.engine()?;
@@ -313,7 +317,7 @@ impl Project {
         let records = before
             .stated
             .iter()
-            .filter_map(|(key, it)| Some((key.strip_prefix("database.")?, Form::parse(it)?)));
+            .filter_map(|(key, text)| Some((key.strip_prefix("database.")?, Form::parse(text)?)));
         let (present, gone): (Vec<_>, Vec<_>) = records.partition(|it| self.services.contains_key(it.0));
         gone.into_iter().map(|it| it.1).find(|old| old.1 == engine && present.iter().all(|it| it.1 != *old))
     }
@@ -324,7 +328,7 @@ impl Project {
         let ((repository, tag), schema) = (service.image(), service.schema(engine));
         if !["/library/postgres", "/library/mariadb", "/postgis/postgis"]
             .iter()
-            .any(|it| format!("/{repository}").ends_with(it))
+            .any(|suffix| format!("/{repository}").ends_with(suffix))
         {
             return Some("its image is not the stock PostgreSQL, PostGIS or MariaDB".to_owned());
         }
@@ -332,19 +336,20 @@ impl Project {
             return Some(format!("no managed version matches the tag {tag:?}"));
         }
         for (variable, value) in &service.env {
-            let rest =
-                ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"].iter().find_map(|it| variable.strip_prefix(it));
+            let rest = ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"]
+                .iter()
+                .find_map(|prefix| variable.strip_prefix(prefix));
             // Skip names that start with `PG_`. PostgreSQL reads variables such as `PGOPTIONS`, but not an
             // application's own `PG_PASS`.
-            let rest = rest.filter(|it| !it.starts_with('_'));
+            let rest = rest.filter(|rest| !rest.starts_with('_'));
             let is_default = value.is_empty() || *value == engine.port().to_string();
             let is_locale = variable == "LANG" || variable == "TZ" && service.time_zone(engine).is_none();
-            if !is_default && (is_locale || rest.is_some_and(|it| !is_listed(PLAIN_VARIABLES, it))) {
+            if !is_default && (is_locale || rest.is_some_and(|rest| !is_listed(PLAIN_VARIABLES, rest))) {
                 return Some(format!("it sets {variable}"));
             }
         }
         for (target, mount) in service.spec.mounts.iter().filter(|it| it.1.kind != TMPFS) {
-            if !DATA_DIRECTORIES.iter().any(|it| path::is_within(target, it)) {
+            if !DATA_DIRECTORIES.iter().any(|directory| path::is_within(target, directory)) {
                 return Some(format!("it mounts {target}"));
             }
             if mount.kind == PACKAGE && !target.starts_with("/run/") && has_files(&mount.source) {
@@ -352,10 +357,12 @@ impl Project {
             }
         }
         let others = || self.services.iter().filter(|it| it.0 != name).map(|it| it.1);
-        let values = || others().flat_map(|it| it.env.values());
+        let values = || others().flat_map(|other| other.env.values());
         let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
         let is_other = |url: &String| {
-            hosts().filter_map(|host| database_in(url, host)).any(|it| schema.is_none_or(|own| own != it))
+            hosts()
+                .filter_map(|host| database_in(url, host))
+                .any(|named| schema.is_none_or(|own| own != named))
         };
         let has_user = service
             .variable(&["MARIADB_USER", "MYSQL_USER", "MARIADB_USER_FILE", "MYSQL_USER_FILE"])
@@ -367,19 +374,23 @@ impl Project {
             ),
             (schema.is_none(), "it names no database of its own, so the application may create some"),
             (
-                engine == Engine::Mysql && (!has_user || values().any(|it| it == "root")),
+                engine == Engine::Mysql && (!has_user || values().any(|value| value == "root")),
                 "the application logs in as root",
             ),
             (values().any(is_other), "another service uses a second database in it"),
-            (others().any(|it| service.shares_data(&it.spec)), "another service mounts its data"),
-            (others().any(|it| it.engine() == Some(engine)), "the file has several databases of this engine"),
+            (others().any(|other| service.shares_data(&other.spec)), "another service mounts its data"),
+            (
+                others().any(|other| other.engine() == Some(engine)),
+                "the file has several databases of this engine",
+            ),
         ];
         obstacles.iter().find(|it| it.0).map(|it| it.1.to_owned())
     }
 }
 
 fn managed(service: &Service, engine: Engine, before: Option<&v1::App>, read_file: ReadFile<'_>) -> Database {
-    let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
+    let is_bound =
+        before.is_some_and(|before| before.databases.iter().any(|database| database.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
     let stock = StockDatabase {
         // Set the schema's name only if the database does not exist yet, as the official container image does.

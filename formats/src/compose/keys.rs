@@ -108,7 +108,7 @@ impl Report {
     pub fn remaining(&mut self, keys: Map, table: Table) {
         for (key, node) in keys.into_iter().filter(|it| !it.0.starts_with("x-")) {
             let place = &node.place;
-            match table.iter().find(|row| row.0.split(' ').any(|it| it == key)).map(|row| &row.1) {
+            match table.iter().find(|row| row.0.split(' ').any(|listed| listed == key)).map(|row| &row.1) {
                 Some(Refused(_) | Warned(_)) if node.is_off() => {}
                 Some(Ignored(why)) => self.note(place, format!("ignored, because {why}")),
                 Some(Warned(why)) => self.warn(place, format!("ignored, and {why}"), ""),

@@ -163,13 +163,13 @@ impl Reader<'_> {
         }
         let mut root = yaml::parse(main, &self.file(main)?)?;
         self.load_variables(options)?;
-        let name = root.text_of("name").filter(|it| !it.contains('$')).unwrap_or(name);
+        let name = root.text_of("name").filter(|text| !text.contains('$')).unwrap_or(name);
         self.variables.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_owned());
         // Compose files often write `${PWD}/data` for `./data`, so define `PWD` as the project's folder.
         self.variables.entry("PWD".into()).or_insert_with(|| ".".into());
         let mut overrides = options.overrides.clone();
         let listed = self.variables.get("COMPOSE_FILE").filter(|_| overrides.is_empty());
-        if listed.is_some_and(|it| it != main) {
+        if listed.is_some_and(|variable| variable != main) {
             let remedy = "Push the first of its files, and name the others with --compose-file";
             self.report.refuse(&root.place, "the variable COMPOSE_FILE names other files", remedy);
         }
@@ -204,7 +204,7 @@ impl Reader<'_> {
             let profiles = self.report.texts(keys.remove("profiles"));
             if profiles.is_empty()
                 || wanted.contains("*")
-                || profiles.iter().any(|it| wanted.contains(it.as_str()))
+                || profiles.iter().any(|profile| wanted.contains(profile.as_str()))
             {
                 active.push((name, place, keys));
             } else {

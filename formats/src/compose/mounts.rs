@@ -30,7 +30,8 @@ impl Reader<'_> {
             {
                 report.expected(&node.place, "a volume's name with letters, digits, - and _");
             }
-            if let Some(other) = node.text_of("name").and_then(|it| names.insert(it.to_owned(), name.clone()))
+            if let Some(other) =
+                node.text_of("name").and_then(|text| names.insert(text.to_owned(), name.clone()))
             {
                 report.refuse(
                     &node.place,
@@ -39,7 +40,7 @@ impl Reader<'_> {
                 );
             }
             let mut keys = report.map(Some(node));
-            keys.retain(|key, it| key != "driver" || it.text() != Some("local"));
+            keys.retain(|key, node| key != "driver" || node.text() != Some("local"));
             report.remaining(keys, keys::VOLUME);
             self.volumes.insert(name);
         }
@@ -58,8 +59,8 @@ impl Reader<'_> {
         for (kind, _) in FILE_KINDS {
             for (name, node) in report.map(top.remove(kind)) {
                 let mut keys = report.map(Some(node));
-                let file = report.text(keys.remove("file")).and_then(|it| path::normalise(&it).ok());
-                let file = file.filter(|it| matches!((self.read_file)(it), Ok(Some(_))));
+                let file = report.text(keys.remove("file")).and_then(|text| path::normalise(&text).ok());
+                let file = file.filter(|file| matches!((self.read_file)(file), Ok(Some(_))));
                 self.files.extend(file.map(|file| (format!("{kind}/{name}"), file)));
                 report.remaining(keys, keys::FILE);
             }
@@ -138,7 +139,7 @@ impl Reader<'_> {
             ["type", "source", "target"].map(|key| report.text(keys.remove(key)).unwrap_or_default());
         let mut options = report.map(keys.remove(VOLUME));
         let subpath = report
-            .parsed(options.remove("subpath"), "a path within the volume", |it| path::normalise(it).ok());
+            .parsed(options.remove("subpath"), "a path within the volume", |text| path::normalise(text).ok());
         let mount = AppServiceMount {
             kind,
             source: path::join(&source, &subpath.unwrap_or_default()),
@@ -168,7 +169,7 @@ impl Reader<'_> {
 
     fn checked(&mut self, target: &str, mount: AppServiceMount, place: &Place) -> Option<AppServiceMount> {
         let (report, source) = (&mut self.report, mount.source.as_str());
-        let is_system = ["/proc", "/sys", "/dev"].iter().any(|it| path::is_within(target, it));
+        let is_system = ["/proc", "/sys", "/dev"].iter().any(|reserved| path::is_within(target, reserved));
         let is_run = matches!(target, "/run" | "/var/run");
         let inside = path::normalise(source).ok().filter(|_| !source.is_empty() && !source.starts_with('~'));
         let volume = source.split('/').next().unwrap_or_default();

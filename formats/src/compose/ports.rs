@@ -43,7 +43,7 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
             let (rest, protocol) = text.split_once('/').unwrap_or((text, ""));
             let mut parts = rest.rsplitn(3, ':');
             [parts.next(), parts.next(), parts.next(), Some(protocol)]
-                .map(|it| it.unwrap_or_default().to_owned())
+                .map(|part| part.unwrap_or_default().to_owned())
         } else {
             let mut keys = report.map(Some(item));
             let parts = ["target", "published", "host_ip", "protocol"]
@@ -104,14 +104,15 @@ impl Project {
     fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
         let mut candidates: Vec<(&String, &Port)> = Vec::new();
         for (name, service) in self.services.iter().filter(|it| it.1.engine().is_none()) {
-            let is_http = |it: &&Port| {
-                it.protocol == "tcp" && !NOT_HTTP.contains(&it.first) && !INTERNAL.contains(&it.first)
+            let is_http = |port: &&Port| {
+                port.protocol == "tcp" && !NOT_HTTP.contains(&port.first) && !INTERNAL.contains(&port.first)
             };
-            candidates.extend(service.ports.iter().filter(is_http).map(|it| (name, it)));
+            candidates.extend(service.ports.iter().filter(is_http).map(|port| (name, port)));
         }
         // Prefer the service that was published before. An update must not expose another, such as a database
         // console that was added to the file.
-        let earlier = before.and_then(|it| it.program.services.iter().find(|it| it.1.http_port.is_some()));
+        let earlier =
+            before.and_then(|before| before.program.services.iter().find(|it| it.1.http_port.is_some()));
         if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
             candidates.retain(|it| it.0 == name);
         }
@@ -123,7 +124,8 @@ impl Project {
 
         let is_public = |(name, port): &(&String, &Port)| {
             !port.is_bound()
-                || earlier.is_some_and(|(routed, it)| routed == *name && it.http_port == Some(port.first))
+                || earlier
+                    .is_some_and(|(routed, service)| routed == *name && service.http_port == Some(port.first))
         };
         if candidates.iter().any(is_public) {
             candidates.retain(is_public);

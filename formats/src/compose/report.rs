@@ -39,12 +39,13 @@ impl Report {
         let separator = if place.key.is_empty() { "" } else { ": " };
         let message = format!("{:.200}{separator}{message:.600}", place.key);
         let line = Some(place.line);
-        let is_same =
-            |it: &Observation| it.message == message && (severity != Severity::Blocker || it.line == line);
+        let is_same = |observation: &Observation| {
+            observation.message == message && (severity != Severity::Blocker || observation.line == line)
+        };
         if let Some(at) = self.findings.iter().position(is_same) {
             let old = &mut self.findings[at];
             old.count += usize::from(old.line != line);
-        } else if self.findings.iter().filter(|it| it.severity == severity).count() < FINDINGS_MAX {
+        } else if self.findings.iter().filter(|finding| finding.severity == severity).count() < FINDINGS_MAX {
             self.findings.push(Observation {
                 subject: Subject::Settings,
                 severity,
@@ -79,7 +80,7 @@ impl Report {
 
     /// Returns `None` for an absent, empty or refused value. `form` describes what `parse` accepts.
     pub fn parsed<T>(&mut self, node: Option<Node>, form: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
-        let node = node.filter(|it| !matches!(it.value, Value::Null) && it.text() != Some(""))?;
+        let node = node.filter(|node| !matches!(node.value, Value::Null) && node.text() != Some(""))?;
         let value = node.text().and_then(parse);
         if value.is_none() {
             self.expected(&node.place, form);
@@ -88,11 +89,13 @@ impl Report {
     }
 
     pub fn text(&mut self, node: Option<Node>) -> Option<String> {
-        self.parsed(node, "a single value, in quotation marks if it has a colon", |it| Some(it.to_owned()))
+        self.parsed(node, "a single value, in quotation marks if it has a colon", |text| {
+            Some(text.to_owned())
+        })
     }
 
     pub fn texts(&mut self, node: Option<Node>) -> Vec<String> {
-        items(node).into_iter().map(|it| self.text(Some(it)).unwrap_or_default()).collect()
+        items(node).into_iter().map(|item| self.text(Some(item)).unwrap_or_default()).collect()
     }
 
     pub fn flag(&mut self, node: Option<Node>) -> Option<bool> {

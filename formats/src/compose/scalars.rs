@@ -60,10 +60,10 @@ pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
                 quote = Some(c);
             }
             (' ' | '\t' | '\r' | '\n', None) => all.extend(word.take()),
-            ('#', None) if word.is_none() => _ = characters.find(|it| *it == '\n'),
+            ('#', None) if word.is_none() => _ = characters.find(|c| *c == '\n'),
             (';' | '&' | '|' | '<' | '>', None) => {
                 // Drop the file descriptor of a redirection, such as the 2 in `2>`.
-                word.take_if(|it| c == '>' && it.parse::<u8>().is_ok());
+                word.take_if(|word| c == '>' && word.parse::<u8>().is_ok());
                 operator = Some(c);
                 break;
             }

@@ -31,7 +31,7 @@ impl Reader<'_> {
         }
         let mut env = self.environment(&mut keys);
         env.extend(extra_hosts(keys.remove("extra_hosts"), &mut self.report));
-        if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|it| !it.is_empty()) {
+        if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|text| !text.is_empty()) {
             env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());
         }
         let mounts = self.mounts(&mut keys);
@@ -121,7 +121,7 @@ impl Reader<'_> {
         }
         aliases.extend(
             joined(&networks)
-                .filter_map(|it| self.networks.get(it))
+                .filter_map(|network| self.networks.get(network))
                 .map(|network| format!("{name}.{network}")),
         );
         for node in networks.into_values() {
@@ -155,7 +155,7 @@ pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTree
 }
 
 fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
-    let image = keys.remove("image").filter(|it| !it.is_off());
+    let image = keys.remove("image").filter(|image| !image.is_off());
     match (keys.remove("build"), &image) {
         (Some(build), None) => report.refuse(&build.place, "the city builds no Dockerfile", BUILD_ELSEWHERE),
         (Some(build), Some(_)) => report.warn(
@@ -183,12 +183,12 @@ fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, Strin
         (is_name && !name.is_empty()).then(|| format!("{name}={address}"))
     }
     let hosts: Vec<String> =
-        items(node).into_iter().filter_map(|it| report.parsed(Some(it), FORM, parse)).collect();
+        items(node).into_iter().filter_map(|item| report.parsed(Some(item), FORM, parse)).collect();
     (!hosts.is_empty()).then(|| ("SCP_EXTRA_HOSTS".to_owned(), hosts.join(" ")))
 }
 
 fn command(node: Option<Node>, report: &mut Report) -> Option<Vec<String>> {
-    let node = node.filter(|it| !matches!(it.value, Value::Null))?;
+    let node = node.filter(|node| !matches!(node.value, Value::Null))?;
     let Some(text) = node.text() else { return Some(report.texts(Some(node))) };
     let Some((arguments, operator)) = scalars::arguments(text) else {
         report.expected(&node.place, "a closing quotation mark");
@@ -220,15 +220,16 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
     }
     let [interval_ms, timeout_ms, start_period_ms] = ["interval", "timeout", "start_period"]
         .map(|key| report.parsed(keys.remove(key), DURATION, scalars::duration_ms).unwrap_or_default());
-    let retries =
-        report.parsed(keys.remove("retries"), "a number", |it| it.parse::<u32>().ok()).unwrap_or_default();
+    let retries = report
+        .parsed(keys.remove("retries"), "a number", |text| text.parse::<u32>().ok())
+        .unwrap_or_default();
     report.remaining(keys, keys::HEALTHCHECK);
     AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries }
 }
 
 fn restart(node: Option<Node>, report: &mut Report) -> Option<String> {
     let node = node?;
-    if node.text().is_some_and(|it| it.starts_with("on-failure:")) {
+    if node.text().is_some_and(|text| text.starts_with("on-failure:")) {
         report.note(&node.place, "the number of attempts is ignored");
         return Some("on-failure".to_owned());
     }
@@ -277,7 +278,7 @@ fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
     }
     for (other, node) in report.map(keys.remove("depends_on")) {
         let mut keys = report.map(Some(node));
-        let parse = |text: &str| CONDITIONS.iter().position(|it| *it == text);
+        let parse = |text: &str| CONDITIONS.iter().position(|condition| *condition == text);
         let condition = report.parsed(keys.remove("condition"), &CONDITIONS.join(" or "), parse);
         if report.flag(keys.remove("required")) == Some(false) {
             service.optional.insert(other.clone());
@@ -289,9 +290,10 @@ fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
 
 /// Turns links into aliases, and checks the aliases and the dependencies.
 pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Report) {
-    let links: Vec<_> = services.values_mut().flat_map(|it| std::mem::take(&mut it.links)).collect();
+    let links: Vec<_> =
+        services.values_mut().flat_map(|service| std::mem::take(&mut service.links)).collect();
     let names: BTreeSet<String> = services.keys().cloned().collect();
-    let mut hosts: BTreeMap<String, String> = names.iter().map(|it| (it.clone(), it.clone())).collect();
+    let mut hosts: BTreeMap<String, String> = names.iter().map(|name| (name.clone(), name.clone())).collect();
     for (name, Service { spec, place, optional, .. }) in services.iter_mut() {
         let linked = links.iter().filter(|it| it.0 == *name).map(|it| it.1.clone());
         for alias in std::mem::take(&mut spec.aliases).into_iter().chain(linked) {
@@ -307,7 +309,11 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
                 }
             }
         }
-        for other in spec.depends_on.keys().filter(|it| !names.contains(*it) && !optional.contains(*it)) {
+        for other in spec
+            .depends_on
+            .keys()
+            .filter(|dependency| !names.contains(*dependency) && !optional.contains(*dependency))
+        {
             let message = format!("it depends on {other}, which is not an active service");
             report.refuse(place, message, "Correct the name, or add that service's --profile");
         }
@@ -316,7 +322,7 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
     let mut waiting = names;
     for _ in 0..services.len() {
         for (name, service) in services.iter() {
-            if !service.spec.depends_on.keys().any(|it| waiting.contains(it)) {
+            if !service.spec.depends_on.keys().any(|dependency| waiting.contains(dependency)) {
                 waiting.remove(name);
             }
         }

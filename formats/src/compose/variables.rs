@@ -45,8 +45,8 @@ impl Reader<'_> {
         match &mut node.value {
             Value::Null => {}
             Value::Text(text) => *text = self.substitute(text, &Scope { place: &node.place, lower: &[] }, 0),
-            Value::List(items) => items.iter_mut().for_each(|it| self.interpolate(it)),
-            Value::Map(map) => map.values_mut().for_each(|it| self.interpolate(it)),
+            Value::List(items) => items.iter_mut().for_each(|item| self.interpolate(item)),
+            Value::Map(map) => map.values_mut().for_each(|node| self.interpolate(node)),
         }
     }
 
@@ -88,7 +88,7 @@ impl Reader<'_> {
     /// The value of `${inside}`, or `None` if it is malformed.
     fn braced(&mut self, inside: &str, scope: &Scope<'_>, depth: usize) -> Option<String> {
         let (name, rest) = Some(inside.split_at(name_length(inside))).filter(|it| !it.0.is_empty())?;
-        let value = self.lookup(name, scope).filter(|it| !(it.is_empty() && rest.starts_with(':')));
+        let value = self.lookup(name, scope).filter(|value| !(value.is_empty() && rest.starts_with(':')));
         let place = Place { key: "".into(), ..scope.place.clone() };
         if rest.is_empty() {
             if value.is_none() {
@@ -115,7 +115,10 @@ impl Reader<'_> {
     }
 
     fn lookup(&mut self, name: &str, scope: &Scope<'_>) -> Option<String> {
-        let value = self.variables.get(name).or_else(|| scope.lower.iter().find_map(|it| it.get(name)))?;
+        let value = self
+            .variables
+            .get(name)
+            .or_else(|| scope.lower.iter().find_map(|variables| variables.get(name)))?;
         self.bytes_left = self.bytes_left.saturating_sub(value.len());
         if self.bytes_left == 0 {
             self.report.refuse(
@@ -181,7 +184,7 @@ fn name_length(text: &str) -> usize {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return 0;
     }
-    text.bytes().take_while(|it| it.is_ascii_alphanumeric() || *it == b'_').count()
+    text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count()
 }
 
 /// Finds the brace that closes one opened just before `text`, or else the last closing brace.
@@ -199,7 +202,7 @@ fn closing_brace(text: &str) -> Option<usize> {
 fn template(text: &str) -> Option<(String, &str)> {
     let text = text.trim_start_matches([' ', '\t']);
     let mut characters = text.chars();
-    let Some(quote) = characters.next().filter(|it| ['"', '\''].contains(it)) else {
+    let Some(quote) = characters.next().filter(|c| ['"', '\''].contains(c)) else {
         let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
         return Some((line.split_once(" #").map_or(line, |it| it.0).trim_end().to_owned(), rest));
     };

@@ -49,10 +49,13 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
 fn check_anchors(file: &str, text: &str) -> Result<()> {
     let (mut defined, mut redefined) = (BTreeSet::new(), BTreeMap::new());
     for (number, line) in (1..).zip(text.lines()) {
-        for word in line.split([' ', '\t', ',', '[', ']', '{', '}']).take_while(|it| !it.starts_with('#')) {
-            if let Some(name) = word.strip_prefix('&').filter(|it| !it.is_empty() && !defined.insert(*it)) {
+        for word in line.split([' ', '\t', ',', '[', ']', '{', '}']).take_while(|word| !word.starts_with('#'))
+        {
+            if let Some(name) =
+                word.strip_prefix('&').filter(|anchor| !anchor.is_empty() && !defined.insert(*anchor))
+            {
                 redefined.insert(name, number);
-            } else if let Some(number) = word.strip_prefix('*').and_then(|it| redefined.get(it)) {
+            } else if let Some(number) = word.strip_prefix('*').and_then(|anchor| redefined.get(anchor)) {
                 return Err(config::at_line(file, *number, "this anchor is defined twice. Rename it"));
             }
         }
@@ -116,7 +119,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let mut list = Vec::new();
         while let Some(mut item) = items.next_element_seed(self.clone())? {
             if let Value::Map(map) = &item.value {
-                item.place.line = map.values().map(|it| it.place.line).min().unwrap_or(self.place.line);
+                item.place.line = map.values().map(|node| node.place.line).min().unwrap_or(self.place.line);
             }
             list.push(item);
         }
@@ -189,7 +192,7 @@ impl Node {
     /// Normalises the service keys that have both a short and a long form, so that files can be merged.
     pub fn expand_short_forms(&mut self) {
         let Value::Map(top) = &mut self.value else { return };
-        let Some(Value::Map(services)) = top.get_mut("services").map(|it| &mut it.value) else { return };
+        let Some(Value::Map(services)) = top.get_mut("services").map(|node| &mut node.value) else { return };
         for service in services.values_mut() {
             let Value::Map(keys) = &mut service.value else { continue };
             for (key, node) in keys {
@@ -201,7 +204,7 @@ impl Node {
                         Value::List(hosts.into_iter().flat_map(|it| Self::host_items(&it.0, it.1)).collect())
                     }
                     ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
-                        if items.iter().all(|it| it.text().is_some()) =>
+                        if items.iter().all(|item| item.text().is_some()) =>
                     {
                         Value::Map(items.iter().map(Self::entry).collect())
                     }
@@ -213,8 +216,8 @@ impl Node {
 
     /// The items `NAME=ADDRESS` for an entry of `extra_hosts`.
     fn host_items(name: &str, addresses: Self) -> Vec<Self> {
-        let item = |it: &Self| {
-            Self::new(it.place.clone(), Value::Text(format!("{name}={}", it.text().unwrap_or_default())))
+        let item = |item: &Self| {
+            Self::new(item.place.clone(), Value::Text(format!("{name}={}", item.text().unwrap_or_default())))
         };
         addresses.into_items().iter().map(item).collect()
     }

@@ -39,9 +39,9 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
 /// and the remaining lines.
 fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'static str> {
     let start = text.trim_start_matches([' ', '\t']);
-    let Some(quote) = start.chars().next().filter(|it| ['"', '\''].contains(it)) else {
+    let Some(quote) = start.chars().next().filter(|c| ['"', '\''].contains(c)) else {
         let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
-        let end = [" #", "\t#"].iter().filter_map(|it| line.find(it)).min();
+        let end = [" #", "\t#"].iter().filter_map(|marker| line.find(marker)).min();
         return Ok((line[..end.unwrap_or(line.len())].trim(), None, rest));
     };
     let (inside, mut is_escaped) = (&start[1..], false);
@@ -104,7 +104,9 @@ fn reference<'a>(text: &'a str, known: &'a BTreeMap<String, String>) -> Option<(
     let end = (0..rest.len()).find(|at| matches!(rest.as_bytes()[*at..], [b'}', ..] | [b'$', b'{', ..]))?;
     let inside = rest[..=end].strip_suffix('}')?;
     let value = match inside.split_once(":-") {
-        Some((name, default)) => known.get(name).filter(|it| !it.is_empty()).map_or(default, String::as_str),
+        Some((name, default)) => {
+            known.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
+        }
         None => known.get(inside)?,
     };
     Some((value, inside.len() + 3))

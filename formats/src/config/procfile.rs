@@ -34,7 +34,7 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
         match &*kind {
             "web" => web(command, &mut parsed.settings).map_err(invalid)?,
             "release" => parsed.settings.release = Some(values::free_text(command).map_err(invalid)?),
-            name if WORKERS.iter().any(|it| name.contains(it)) && Name::new(name).is_ok() => {
+            name if WORKERS.iter().any(|worker| name.contains(worker)) && Name::new(name).is_ok() => {
                 parsed.settings.workers.insert(name.to_owned(), values::free_text(command).map_err(invalid)?);
             }
             _ => parsed.warnings.push(format!(

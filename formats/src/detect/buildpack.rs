@@ -152,8 +152,9 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
             ("WEBDIR", _) if php_document_root(index).is_some() => continue,
             ("PHP_EXTENSIONS" | "ZEND_EXTENSIONS", _) => {
                 let names = value.as_array().into_iter().flatten().filter_map(Value::as_str);
-                let is_provided =
-                    |name: &str| name == "opcache" || PHP_EXTENSIONS.split_whitespace().any(|it| it == name);
+                let is_provided = |name: &str| {
+                    name == "opcache" || PHP_EXTENSIONS.split_whitespace().any(|word| word == name)
+                };
                 let missing: Vec<&str> = names.filter(|name| !is_provided(name)).collect();
                 if missing.is_empty() {
                     continue;

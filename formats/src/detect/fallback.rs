@@ -37,8 +37,9 @@ pub(super) fn ranges(source: &Source<'_>) -> Vec<Range<usize>> {
 }
 
 fn php(source: &Source<'_>) -> Vec<Range<usize>> {
-    let tests =
-        PHP_TEST.captures_iter(&source.text).filter(|it| !source.is_in_string(it.get_match().start()));
+    let tests = PHP_TEST
+        .captures_iter(&source.text)
+        .filter(|captures| !source.is_in_string(captures.get_match().start()));
     let guarded = |test: regex::Captures<'_>| {
         let range = guarded_by(source, test.get_match().start())?;
         // `if (!function_exists('own')) { function own() … }` is not fallback code if `own` is the
@@ -49,7 +50,7 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         let defines = |name| {
             ["function", "class"]
                 .iter()
-                .any(|it| source.code[range.clone()].contains(&format!("{it} {name}")))
+                .any(|keyword| source.code[range.clone()].contains(&format!("{keyword} {name}")))
         };
         (!own.is_some_and(defines)).then_some(range)
     };
@@ -75,7 +76,10 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
     let start = code[..test].rfind([';', '{', '}']).map_or(0, |at| at + 1);
     let Some(head) = IF.find(&code[start..]) else {
         let end = end_of_statement(source, test);
-        return ["?", "&&", "||"].iter().any(|it| code[test..end].contains(it)).then_some(test..end);
+        return ["?", "&&", "||"]
+            .iter()
+            .any(|operator| code[test..end].contains(operator))
+            .then_some(test..end);
     };
     let after_condition = |opened: usize| (source.rest_of_block(opened).end + 1).min(code.len());
     let mut end = end_of_statement(source, after_condition(start + head.end()));

@@ -24,9 +24,9 @@ pub(super) fn inspect(index: &Index<'_>, found: &mut Detection) {
     let config = json(index, &file);
     let declared = config["config"]["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
     let volumes: BTreeSet<String> =
-        declared.filter_map(|it| path::normalise(it.trim_start_matches('/')).ok()).collect();
+        declared.filter_map(|volume| path::normalise(volume.trim_start_matches('/')).ok()).collect();
     let mut shared = Vec::new();
-    for volume in volumes.iter().filter(|it| !it.is_empty()) {
+    for volume in volumes.iter().filter(|volume| !volume.is_empty()) {
         let others = volumes.iter().map(String::as_str).filter(|other| other != volume && !other.is_empty());
         if !others.chain(TEMPORARY).any(|other| path::is_within(volume, other)) {
             found.note(

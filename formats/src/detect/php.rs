@@ -80,13 +80,18 @@ fn warn_of_version(found: &mut Detection) {
         Need::Older => (7, "No runtime has its version of PHP; `scpctl app analyse` shows the options"),
         Need::Current | Need::Later => return,
     };
-    if found.php.constraint.as_ref().is_some_and(|it| !constraint::admits(it, version::CURRENT)) {
+    if found
+        .php
+        .constraint
+        .as_ref()
+        .is_some_and(|constraint| !constraint::admits(constraint, version::CURRENT))
+    {
         return;
     }
-    let constructs = found.php.constructs.iter().filter(|it| it.removed_in == removed_in);
-    found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|it| Finding {
-        line: it.line,
-        ..Finding::new(Topic::Warning, &it.file, format!("{}. {advice}", it.description))
+    let constructs = found.php.constructs.iter().filter(|construct| construct.removed_in == removed_in);
+    found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|construct| Finding {
+        line: construct.line,
+        ..Finding::new(Topic::Warning, &construct.file, format!("{}. {advice}", construct.description))
     }));
 }
 

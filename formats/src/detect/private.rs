@@ -28,7 +28,7 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     directories.extend(is_war.then_some(""));
     let mut by_kind: BTreeMap<Private, Vec<&str>> = BTreeMap::new();
     for file in index.files.iter().filter(|file| !serving.allows(file)) {
-        let is_internal = is_war && ["WEB-INF", "META-INF"].iter().any(|it| path::is_within(file, it));
+        let is_internal = is_war && ["WEB-INF", "META-INF"].iter().any(|dir| path::is_within(file, dir));
         if is_internal {
             continue;
         }

@@ -42,7 +42,7 @@ impl Requirement {
     /// Whether any release of a series, such as `8.4` or `20`, meets the constraint. A runtime always has its series' newest patches.
     pub fn admits(&self, series: &str) -> bool {
         let series = numbers(series);
-        let named = NUMBER.find_iter(&self.constraint).map(|it| numbers(it.as_str()));
+        let named = NUMBER.find_iter(&self.constraint).map(|found| numbers(found.as_str()));
         named.filter(|it| it.starts_with(&series)).chain([series.clone()]).any(|version| {
             [0, 99].into_iter().any(|rest| {
                 constraint::admits(
@@ -85,7 +85,7 @@ pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
             let django = || {
                 let file = ["requirements.txt", "pyproject.toml"]
                     .into_iter()
-                    .find(|it| DJANGO_6.is_match(&index.text(it)));
+                    .find(|file| DJANGO_6.is_match(&index.text(file)));
                 stated(file?, ">=3.12")
             };
             pinned(".python-version").or_else(|| pinned("runtime.txt")).or_else(range).or_else(django)
@@ -104,7 +104,7 @@ pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
 fn java(index: &Index<'_>) -> Option<(u32, String)> {
     // Skip the classes that a multi-release JAR has for later versions, which are only alternatives.
     let classes =
-        index.files.iter().filter(|it| it.ends_with(".class") && !it.contains("META-INF/versions/"));
+        index.files.iter().filter(|file| file.ends_with(".class") && !file.contains("META-INF/versions/"));
     let compiled = classes.take(CLASSES_READ_MAX).filter_map(|file| match index.bytes(file)[..] {
         [0xca, 0xfe, 0xba, 0xbe, _, _, high, low, ..] => {
             Some((u16::from_be_bytes([high, low]).checked_sub(CLASS_VERSION_BASE)?.into(), file.to_string()))

@@ -54,7 +54,10 @@ impl Endings {
                     "PostgreSQL database dump complete" => self.found(PG_DUMP),
                     "PostgreSQL database cluster dump complete" => self.found(PG_DUMPALL),
                     _ if starts(&["Dump completed"]) => self.found(MYSQLDUMP),
-                    _ if text.get(..19).is_some_and(|it| it.parse::<jiff::civil::DateTime>().is_ok()) => {
+                    _ if text
+                        .get(..19)
+                        .is_some_and(|start| start.parse::<jiff::civil::DateTime>().is_ok()) =>
+                    {
                         self.found(ADMINER);
                     }
                     _ => {}

@@ -20,7 +20,7 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
         }
         let root =
             fs::canonicalize(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
-        if let Some(root) = root.filter(|_| version.is_none_or(|it| it == recipe.version)) {
+        if let Some(root) = root.filter(|_| version.is_none_or(|version| version == recipe.version)) {
             let libraries = root.join("usr/lib/x86_64-linux-gnu");
             let mut command = Command::new(libraries.join(LOADER));
             command.arg("--library-path").arg(&libraries);

@@ -90,15 +90,18 @@ pub(super) struct Document<'a> {
 impl<'a> Document<'a> {
     pub fn new(source: Source<'a>) -> Self {
         let settings = match source.syntax {
-            Syntax::Plain => {
-                PLAIN_SETTING.captures_iter(&source.text).map(|it| plain_setting(&source, &it)).collect()
-            }
-            Syntax::Xml => {
-                XML_SETTING.captures_iter(&source.text).filter_map(|it| xml_setting(&it)).collect()
-            }
-            Syntax::Php | Syntax::Python | Syntax::JavaScript | Syntax::Java | Syntax::Class => {
-                ASSIGNMENT.captures_iter(&source.text).filter_map(|it| assignment(&source, &it)).collect()
-            }
+            Syntax::Plain => PLAIN_SETTING
+                .captures_iter(&source.text)
+                .map(|captures| plain_setting(&source, &captures))
+                .collect(),
+            Syntax::Xml => XML_SETTING
+                .captures_iter(&source.text)
+                .filter_map(|captures| xml_setting(&captures))
+                .collect(),
+            Syntax::Php | Syntax::Python | Syntax::JavaScript | Syntax::Java | Syntax::Class => ASSIGNMENT
+                .captures_iter(&source.text)
+                .filter_map(|captures| assignment(&source, &captures))
+                .collect(),
         };
         Self { source, settings }
     }

@@ -82,7 +82,8 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     }
     let devices = devices(items);
     let of = |kinds: &[&str]| {
-        let is_wanted = |item: &&Device<'_>| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
+        let is_wanted =
+            |item: &&Device<'_>| item.field("ResourceType").is_some_and(|kind| kinds.contains(&kind));
         devices.iter().filter(is_wanted).collect::<Vec<_>>()
     };
     let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
@@ -116,7 +117,7 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
         has_properties: system.within("ProductSection", "Property").next().is_some(),
         omitted_disks: omitted_disks(&envelope, &devices, &hard_drives, cd),
         configurations: configurations(&envelope)
-            .filter_map(|it| Some(it.attribute("id")?.to_owned()))
+            .filter_map(|configuration| Some(configuration.attribute("id")?.to_owned()))
             .collect(),
         configuration: configuration.map(str::to_owned),
     })
@@ -148,10 +149,11 @@ fn system(envelope: &Element) -> Result<&Element, String> {
 
 fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<Option<&'a str>, String> {
     let all = || configurations(envelope);
-    let ids: Vec<&str> = all().filter_map(|it| it.attribute("id")).collect();
-    let default = all().find(|it| matches!(it.attribute("default"), Some("true" | "1")));
+    let ids: Vec<&str> = all().filter_map(|configuration| configuration.attribute("id")).collect();
+    let default =
+        all().find(|configuration| matches!(configuration.attribute("default"), Some("true" | "1")));
     match wanted {
-        None => Ok(default.and_then(|it| it.attribute("id")).or(ids.first().copied())),
+        None => Ok(default.and_then(|configuration| configuration.attribute("id")).or(ids.first().copied())),
         Some(id) if ids.contains(&id) => Ok(Some(id)),
         Some(_) if ids.is_empty() => Err("it has no configurations; leave out --configuration".into()),
         Some(id) => Err(format!("it has no configuration {id}, only {}", ids.join(", "))),
@@ -193,10 +195,11 @@ fn devices(items: Vec<&Element>) -> Vec<Device<'_>> {
 /// enclosing collection.
 fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mut Properties) {
     for product in parent.all("ProductSection") {
-        let [class, instance] = ["class", "instance"]
-            .map(|name| product.attribute(name).filter(|it| (1..=QUALIFIER_BYTES_MAX).contains(&it.len())));
+        let [class, instance] = ["class", "instance"].map(|name| {
+            product.attribute(name).filter(|text| (1..=QUALIFIER_BYTES_MAX).contains(&text.len()))
+        });
         for property in product.all("Property") {
-            let selected = property.all("Value").filter(|it| applies_to(it, configuration)).last();
+            let selected = property.all("Value").filter(|value| applies_to(value, configuration)).last();
             let text = selected.unwrap_or(property).attribute("value").unwrap_or_default();
             if let Some(value) = number(text, properties) {
                 let key: Vec<&str> =
@@ -220,7 +223,7 @@ fn number(text: &str, properties: &Properties) -> Option<u64> {
 
 /// Reads a setting from VMware's `Config` and `ExtraConfig`.
 fn setting<'a>(section: &'a Element, key: &str) -> Option<&'a str> {
-    section.children.iter().find(|it| it.attribute("key") == Some(key))?.attribute("value")
+    section.children.iter().find(|child| child.attribute("key") == Some(key))?.attribute("value")
 }
 
 fn firmware(name: &str) -> Firmware {
@@ -304,8 +307,8 @@ fn disks(
     properties: &Properties,
 ) -> Result<Vec<Disk>, String> {
     let listed: Vec<&Element> = envelope.within("DiskSection", "Disk").collect();
-    let boot = system.all("BootOrderSection").find(|it| it.attribute("type") == Some("disk"));
-    let boot = boot.and_then(|it| it.attribute("instanceId"));
+    let boot = system.all("BootOrderSection").find(|section| section.attribute("type") == Some("disk"));
+    let boot = boot.and_then(|section| section.attribute("instanceId"));
     let mut disks = Vec::new();
     for item in items {
         let Some(resource) = item.field("HostResource") else { continue };
@@ -346,10 +349,12 @@ fn omitted_disks<'a>(
 ) -> Vec<String> {
     let empty = drives.iter().filter(|drive| drive.field("HostResource").is_none());
     let empty = empty.map(|drive| drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
-    let mut seen: BTreeSet<&str> = drives.iter().filter_map(|it| medium(envelope, it)).chain(cd).collect();
+    let mut seen: BTreeSet<&str> =
+        drives.iter().filter_map(|drive| medium(envelope, drive)).chain(cd).collect();
     let listed = envelope.within("DiskSection", "Disk").filter_map(|disk| disk.attribute("fileRef"));
-    let unused =
-        listed.chain(devices.iter().filter_map(|it| medium(envelope, it))).filter(|id| seen.insert(*id));
+    let unused = listed
+        .chain(devices.iter().filter_map(|device| medium(envelope, device)))
+        .filter(|id| seen.insert(*id));
     empty.chain(unused.filter_map(|id| Some(file(envelope, id).ok()?.name))).collect()
 }
 
@@ -381,7 +386,7 @@ fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, Str
     let card = |item: &Device<'_>| {
         let adapter = adapters.next();
         let is_unplugged = matches!(item.field("AutomaticAllocation"), Some("false" | "0"))
-            || adapter.is_some_and(|it| it.attribute("cable") == Some("false"));
+            || adapter.is_some_and(|adapter| adapter.attribute("cable") == Some("false"));
         let of_vbox = adapter.and_then(|adapter| adapter.attribute("MACAddress"));
         let address = item.field("Address").or(of_vbox).filter(|text| !text.is_empty());
         let network = item.field("Connection").unwrap_or_default().to_owned();

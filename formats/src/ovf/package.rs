@@ -215,7 +215,7 @@ impl Package {
         })?;
         // Skip the `._NAME` files in which macOS stores each file's attributes.
         let is_descriptor =
-            |it: &&Member| it.name.to_lowercase().ends_with(".ovf") && !it.name.starts_with("._");
+            |member: &&Member| member.name.to_lowercase().ends_with(".ovf") && !member.name.starts_with("._");
         let descriptor = members.iter().find(is_descriptor).cloned();
         let descriptor = descriptor.ok_or_else(|| damaged("it contains no .ovf file".into()))?;
         let mut by_name = BTreeMap::new();
@@ -257,7 +257,7 @@ impl Package {
         let own = Path::new(&self.descriptor.name).with_extension("mf");
         let other = match &self.folder {
             Folder::Archive(members) => {
-                members.values().find(|it| it.name.ends_with(".mf") && !it.name.starts_with("._"))
+                members.values().find(|member| member.name.ends_with(".mf") && !member.name.starts_with("._"))
             }
             Folder::Directory(_) => None,
         };

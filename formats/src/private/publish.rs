@@ -54,7 +54,7 @@ pub struct Omitted {
 }
 
 fn covers<'a>(paths: impl IntoIterator<Item = &'a String>, name: &str) -> bool {
-    paths.into_iter().filter_map(|it| path::normalise(it).ok()).any(|it| path::is_within(name, &it))
+    paths.into_iter().filter_map(|path| path::normalise(path).ok()).any(|entry| path::is_within(name, &entry))
 }
 
 /// A directory that holds data.
@@ -199,7 +199,7 @@ impl Package {
     /// The files whose names suggest a database dump, those closest to the package's root first.
     pub fn dumps(&self) -> Vec<String> {
         let mut dumps: Vec<String> = (self.tree().files().map(|(name, _)| name))
-            .filter(|name| DUMP_ENDINGS.iter().any(|it| name.to_ascii_lowercase().ends_with(it)))
+            .filter(|name| DUMP_ENDINGS.iter().any(|ending| name.to_ascii_lowercase().ends_with(ending)))
             .filter(|name| self.kind() == Kind::Files && !is_in_library(name))
             .map(str::to_owned)
             .collect();
@@ -220,7 +220,7 @@ impl Package {
     /// Removes the files that hold data or secrets, and returns them. Directories stay. Fails if another file has a password.
     pub fn remove_private(&mut self, privacy: &Privacy) -> Result<Vec<Omitted>> {
         let tree = self.tree();
-        let is_unused = |it: &&String| !tree.entries.keys().any(|name| covers([*it], name));
+        let is_unused = |path: &&String| !tree.entries.keys().any(|name| covers([*path], name));
         if let Some(unused) = privacy.omit.iter().chain(&privacy.keep).find(is_unused) {
             return Err(Error::settings(format!(
                 "the package has no {unused:?}. Paths start at the package's root, as in config/db.php"
@@ -252,7 +252,7 @@ impl Package {
             )));
         }
 
-        omitted.iter().for_each(|it| self.remove_file(&it.path));
+        omitted.iter().for_each(|omitted| self.remove_file(&omitted.path));
         Ok(omitted)
     }
 }

@@ -23,8 +23,8 @@ const HEALTH_TIMEOUT_S: u32 = 300;
 
 impl Plan {
     pub(crate) fn composed(prepared: &Prepared, all: &Composition, before: Option<&v1::App>) -> Result<Self> {
-        let refusals = all.findings.iter().filter(|it| it.severity == Severity::Blocker);
-        let refusals: Vec<String> = refusals.map(|it| finding(it).to_string()).collect();
+        let refusals = all.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
+        let refusals: Vec<String> = refusals.map(|refusal| finding(refusal).to_string()).collect();
         if !refusals.is_empty() {
             return Err(Error::settings(format!(
                 "the Compose file cannot run as it is:\n  {}",
@@ -34,21 +34,24 @@ impl Plan {
         check_settings(&prepared.stated)?;
         let mut recorded = repeated_options(&prepared.stated.compose, before)?;
         recorded.extend(all.record.clone());
-        for (service, name) in all.env.keys().filter_map(|it| it.split_once('/')) {
+        for (service, name) in all.env.keys().filter_map(|key| key.split_once('/')) {
             recorded.entry(format!("variables.{service}")).or_default().extend([name, " "]);
         }
-        let earlier = before.and_then(|it| Program::try_from(&it.program).ok()).map(|it| it.health);
-        let is_kept = |key: &str| !prepared.reset.iter().any(|it| it == key);
+        let earlier =
+            before.and_then(|before| Program::try_from(&before.program).ok()).map(|program| program.health);
+        let is_kept = |key: &str| !prepared.reset.iter().any(|reset| reset == key);
         let timeout_s = earlier.as_ref().map(|it| it.timeout_s).filter(|_| is_kept("health_timeout"));
         let mut settings = prepared.stated.clone().over(Settings {
             runtime: Some(Runtime::Oci.into()),
             env: all.env.clone(),
             databases: Some(all.databases.managed.clone()),
-            health: earlier.map(|it| it.kind).filter(|it| *it != HealthKind::Process && is_kept("health")),
+            health: earlier
+                .map(|it| it.kind)
+                .filter(|kind| *kind != HealthKind::Process && is_kept("health")),
             health_timeout_s: timeout_s.or(Some(HEALTH_TIMEOUT_S)),
             ..Settings::default()
         });
-        if all.services.values().all(|it| it.http_port.is_none()) {
+        if all.services.values().all(|service| service.http_port.is_none()) {
             settings.health = Some(HealthKind::Process);
         }
         let mut program =
@@ -59,7 +62,7 @@ impl Plan {
         let new = Mode::NewPersistent { share_mib: composed_share_mib(&prepared.package) };
         Ok(Self {
             settings,
-            changes: before.map(|it| changes(&it.program, &program)).unwrap_or_default(),
+            changes: before.map(|before| changes(&before.program, &program)).unwrap_or_default(),
             program,
             serving: v1::AppServing::default(),
             recorded,
@@ -77,10 +80,13 @@ impl Plan {
 
     /// Gives the program its Procfile's workers, or warns that it cannot have them.
     pub(super) fn with_workers(mut self, before: Option<&v1::App>) -> Self {
-        let instances =
-            self.settings.instances.map(|it| it.max).or(before.map(|it| u32::from(it.max_instances)));
+        let instances = self
+            .settings
+            .instances
+            .map(|instances| instances.max)
+            .or(before.map(|before| u32::from(before.max_instances)));
         let is_possible = self.mode != Mode::Disposable
-            && instances.is_none_or(|it| it == 1)
+            && instances.is_none_or(|count| count == 1)
             && self.program.runtime != Runtime::Oci.word()
             && self.settings.health != Some(HealthKind::Process);
         for (name, line) in &self.settings.workers {
@@ -101,13 +107,14 @@ impl Plan {
                 self.findings.push(Finding::new(Topic::Warning, "Procfile", reason));
             }
         }
-        self.changes.extend(before.into_iter().flat_map(|it| changes(&it.program, &self.program)));
+        self.changes.extend(before.into_iter().flat_map(|before| changes(&before.program, &self.program)));
         self
     }
 
     /// The memory of an instance with all of its services.
     pub(crate) fn memory_mib(&self, before: Option<&v1::App>) -> u64 {
-        let default = self.settings.memory_mib.or(before.map(|it| it.memory_mib)).unwrap_or(MEMORY_MIB);
+        let default =
+            self.settings.memory_mib.or(before.map(|before| before.memory_mib)).unwrap_or(MEMORY_MIB);
         total_memory_mib(&self.program, default, before)
     }
 
@@ -128,10 +135,11 @@ impl Plan {
             let (Some(engine), Some(oldest)) = (database.engine, database.stock.version.clone()) else {
                 continue;
             };
-            let mut suitable = Software::Engine(engine).recipes().skip_while(|it| it.version != oldest);
-            if suitable
-                .any(|recipe| city.runtimes.iter().any(|it| it.default && it.name == recipe.name().as_str()))
-            {
+            let mut suitable =
+                Software::Engine(engine).recipes().skip_while(|recipe| recipe.version != oldest);
+            if suitable.any(|recipe| {
+                city.runtimes.iter().any(|runtime| runtime.default && runtime.name == recipe.name().as_str())
+            }) {
                 database.stock.version = None;
             }
         }
@@ -140,8 +148,10 @@ impl Plan {
 
 pub(super) fn total_memory_mib(program: &v1::AppProgram, default: u64, before: Option<&v1::App>) -> u64 {
     let earlier = |name: &str| before?.program.services.get(name)?.memory_mib;
-    let limits =
-        program.services.iter().map(|(name, it)| it.memory_mib.or_else(|| earlier(name)).unwrap_or(default));
+    let limits = program
+        .services
+        .iter()
+        .map(|(name, service)| service.memory_mib.or_else(|| earlier(name)).unwrap_or(default));
     limits.fold(if is_composed(program) { 0 } else { default }, u64::saturating_add)
 }
 
@@ -152,35 +162,35 @@ pub(super) fn variables_of_file(before: &v1::App) -> Vec<String> {
         before
             .stated
             .get(&format!("variables.{service}"))
-            .is_some_and(|all| all.split(' ').any(|it| it == name))
+            .is_some_and(|all| all.split(' ').any(|listed| listed == name))
     };
     before.env.iter().filter(is_recorded).cloned().collect()
 }
 
-fn finding(it: &Observation) -> Finding {
+fn finding(observation: &Observation) -> Finding {
     Finding {
-        topic: if it.severity == Severity::Note { Topic::Runtime } else { Topic::Warning },
-        file: it.file.clone().unwrap_or_default(),
-        line: it.line,
-        reason: if it.advice.is_empty() {
-            it.message.clone()
+        topic: if observation.severity == Severity::Note { Topic::Runtime } else { Topic::Warning },
+        file: observation.file.clone().unwrap_or_default(),
+        line: observation.line,
+        reason: if observation.advice.is_empty() {
+            observation.message.clone()
         } else {
-            format!("{}. {}", it.message, it.advice)
+            format!("{}. {}", observation.message, observation.advice)
         },
     }
 }
 
 fn check_settings(stated: &Settings) -> Result<()> {
     let others = [
-        ("instances", stated.instances.is_some_and(|it| it.max > 1)),
+        ("instances", stated.instances.is_some_and(|instances| instances.max > 1)),
         ("disposable", stated.disposable == Some(true)),
         ("databases", stated.databases.is_some()),
         ("overlay", !stated.overlays.is_empty()),
     ];
     let mut keys: Vec<String> = others.iter().filter(|it| it.1).map(|it| it.0.to_owned()).collect();
     let mut rest = stated.clone();
-    rest.runtime.take_if(|it| it.runtime == Runtime::Oci);
-    rest.shared.take_if(|it| it.is_empty());
+    rest.runtime.take_if(|runtime| runtime.runtime == Runtime::Oci);
+    rest.shared.take_if(|shared| shared.is_empty());
     rest.retain_recorded(|key| {
         keys.extend((!key.starts_with("health")).then(|| key.to_owned()));
         true
@@ -211,8 +221,9 @@ fn repeated_options(
     for (flag, values) in lists {
         record.extend(values.iter().map(|value| (format!("--{flag} {value}"), String::new())));
     }
-    let earlier = before.into_iter().flat_map(|it| it.stated.keys()).map(String::as_str);
-    let missing: Vec<&str> = earlier.filter(|it| it.starts_with("--") && !record.contains_key(*it)).collect();
+    let earlier = before.into_iter().flat_map(|before| before.stated.keys()).map(String::as_str);
+    let missing: Vec<&str> =
+        earlier.filter(|key| key.starts_with("--") && !record.contains_key(*key)).collect();
     if missing.is_empty() || options.reset {
         return Ok(record);
     }
@@ -233,7 +244,11 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
             lines.push(format!("the image of {name} changes from {from} to {to}"));
         }
         for (target, mount) in old.mounts.iter().filter(|it| !it.1.read_only && it.1.kind != "tmpfs") {
-            if new.mounts.get(target).is_none_or(|it| it.kind != mount.kind || it.source != mount.source) {
+            if new
+                .mounts
+                .get(target)
+                .is_none_or(|other| other.kind != mount.kind || other.source != mount.source)
+            {
                 lines.push(format!("{name} no longer has its present files at {target}"));
             }
         }

@@ -13,14 +13,14 @@ use crate::{
 
 /// The settings kept from earlier pushes. They rank below the stated ones, and above the detected ones.
 pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
-    let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
+    let shared = before.mounts.iter().map(|mount| SharedDirectory { path: mount.path.clone(), share: None });
     let shared = Some(shared.collect::<Vec<_>>()).filter(|shared| !shared.is_empty());
     let Ok(program) = Program::try_from(&before.program) else {
         return Settings { shared, ..Settings::default() };
     };
     let detected = prepared.detect(&Settings::default()).ok();
     let detected = detected.map(|found| found.settings_under(&prepared.stated));
-    let allow_private = before.serving.as_ref().map(|it| it.allowed.clone());
+    let allow_private = before.serving.as_ref().map(|serving| serving.allowed.clone());
     Settings {
         shared,
         allow_private,
@@ -34,11 +34,11 @@ pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
 fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_files: bool) -> Settings {
     let is_undecided = found.is_none();
     let found = found.unwrap_or_else(|| stated.clone());
-    let is_same_runtime = found.runtime.as_ref().is_none_or(|it| {
+    let is_same_runtime = found.runtime.as_ref().is_none_or(|runtime| {
         // Do not switch a running application to static: any package with an `index.html` looks static, and
         // serving it so would publish its source code.
-        it.runtime == before.runtime
-            || it.runtime == Runtime::Static && stated.runtime.is_none() && before.command.is_some()
+        runtime.runtime == before.runtime
+            || runtime.runtime == Runtime::Static && stated.runtime.is_none() && before.command.is_some()
     });
     let mut kept = Settings {
         prefix: Some(before.prefix).filter(|prefix| !prefix.is_empty() && found.prefix.is_none()),
@@ -50,13 +50,15 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
         return kept;
     }
     kept.runtime = Some(RuntimeChoice { runtime: before.runtime, root: before.root });
-    kept.command = before.command.filter(|it| found.command.as_ref().is_none_or(|found| !is_like(it, found)));
+    kept.command =
+        before.command.filter(|command| found.command.as_ref().is_none_or(|found| !is_like(command, found)));
     kept.document_root = Some(before.document_root).filter(|root| is_undecided && !root.is_empty());
     if has_no_files {
         kept.build = before.build_command.filter(|_| found.build.is_none());
         kept.release = before.release_command.filter(|_| found.release.is_none());
         kept.inner_tls = (before.has_inner_tls && found.inner_tls.is_none()).then_some(true);
-        kept.writable = Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|it| !it.is_empty());
+        kept.writable =
+            Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|paths| !paths.is_empty());
         kept.php = before.php_settings;
         kept.php.retain(|name, _| name != WEB_PREPEND && !found.php.contains_key(name));
     }
@@ -66,16 +68,16 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
 /// Whether `command` looks like an earlier result of detection. Detected commands differ in only one word:
 /// the module or file that they start. Thread options are ignored, because release 0.3 added none.
 fn is_like(command: &str, detected: &str) -> bool {
-    let [command, detected] = [command, detected].map(|it| it.replace(GUNICORN_THREADS, ""));
+    let [command, detected] = [command, detected].map(|text| text.replace(GUNICORN_THREADS, ""));
     let (own, detected) = (command.split(' '), detected.split(' '));
     own.clone().count() == detected.clone().count() && own.zip(detected).filter(|(a, b)| a != b).count() <= 1
 }
 
 /// Whether the web server would newly serve a directory in which the application has kept files, or serve its PHP files as text.
 pub fn publishes_written_files(before: &v1::AppProgram, now: &v1::AppProgram) -> bool {
-    let serves_files = |it: &v1::AppProgram| {
-        it.command.is_none()
-            && [Runtime::Php, Runtime::Static].iter().any(|runtime| runtime.word() == it.runtime)
+    let serves_files = |program: &v1::AppProgram| {
+        program.command.is_none()
+            && [Runtime::Php, Runtime::Static].iter().any(|runtime| runtime.word() == program.runtime)
     };
     let serves_the_same = serves_files(before)
         && before.document_root == now.document_root
@@ -85,15 +87,15 @@ pub fn publishes_written_files(before: &v1::AppProgram, now: &v1::AppProgram) ->
 
 /// A line for each main setting that a push changes.
 pub fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
-    let values = |it: &v1::AppProgram| {
+    let values = |program: &v1::AppProgram| {
         [
-            ("runtime", it.root.clone().unwrap_or_else(|| it.runtime.clone())),
-            ("command", it.command.clone().unwrap_or_default()),
-            ("build command", it.build_command.clone().unwrap_or_default()),
-            ("release command", it.release_command.clone().unwrap_or_default()),
-            ("document root", it.document_root.clone()),
-            ("prefix", it.prefix.clone()),
-            ("list of overlays", it.overlays.join(", ")),
+            ("runtime", program.root.clone().unwrap_or_else(|| program.runtime.clone())),
+            ("command", program.command.clone().unwrap_or_default()),
+            ("build command", program.build_command.clone().unwrap_or_default()),
+            ("release command", program.release_command.clone().unwrap_or_default()),
+            ("document root", program.document_root.clone()),
+            ("prefix", program.prefix.clone()),
+            ("list of overlays", program.overlays.join(", ")),
         ]
     };
     let pairs = values(before).into_iter().zip(values(now)).filter(|(before, now)| before != now);

@@ -71,7 +71,7 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(prepared: &Prepared, before: Option<&v1::App>) -> Result<Self> {
-        if before.is_some_and(|it| is_composed(&it.program) != prepared.is_composed()) {
+        if before.is_some_and(|before| is_composed(&before.program) != prepared.is_composed()) {
             return Err(Error::settings(
                 "an application cannot change between a Compose file and another kind of package, because its files would \
                  stay behind. Push under another --name",
@@ -111,7 +111,8 @@ impl Plan {
                 changes.push("it stays persistent. To change that: scpctl app mode NAME disposable".into());
             }
         }
-        let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());
+        let is_version_stated =
+            prepared.stated.runtime.as_ref().is_some_and(|runtime| runtime.root.is_some());
         let (findings, requirement) = (found.findings, found.requirement);
         let may_have_postgres = match &settings.databases {
             Some(databases) => databases.iter().any(|database| database.engine != Some(Engine::Mysql)),
@@ -161,14 +162,14 @@ impl Plan {
     /// of its files anyway.
     pub fn mounts(&self, owner: &Owner<'_>, before: Option<&v1::App>) -> Vec<AppMount> {
         let shared = self.settings.shared.as_deref().filter(|_| !self.is_newly_persistent());
-        owner.mounts(shared.unwrap_or_default(), before.map_or(&[], |it| &it.mounts))
+        owner.mounts(shared.unwrap_or_default(), before.map_or(&[], |before| &before.mounts))
     }
 
     /// The names of the shares that have to exist.
     pub fn shares(&self, owner: &Owner<'_>, before: Option<&v1::App>) -> BTreeSet<String> {
         let new = self.is_newly_persistent().then(|| owner.own_share());
         let persistent = new.or_else(|| before?.persistent_share.clone());
-        self.mounts(owner, before).into_iter().map(|it| it.share).chain(persistent).collect()
+        self.mounts(owner, before).into_iter().map(|mount| mount.share).chain(persistent).collect()
     }
 
     /// The size of the application's own share, or `None` for the default or its current size.
@@ -190,7 +191,8 @@ impl Plan {
         }
         let settings = &self.settings;
         let is_persistent = self.is_newly_persistent();
-        let has_share = is_persistent || settings.shared.iter().flatten().any(|it| it.share.is_none());
+        let has_share =
+            is_persistent || settings.shared.iter().flatten().any(|directory| directory.share.is_none());
         let default_instances = if is_persistent { 1 } else { Scale::default().max };
         let instances = bounds(settings.instances).1.unwrap_or(default_instances);
         v1::CapacityQuery {
@@ -209,24 +211,26 @@ impl Plan {
     pub fn into_change(self, owner: &Owner<'_>, before: Option<&v1::App>) -> AppChange {
         let (mounts, is_new) = (self.mounts(owner, before), self.is_newly_persistent());
         let guessed = self.settings.shared.iter().flatten().filter(|_| is_new);
-        let inherited_directories = guessed.map(|it| it.path.clone()).collect();
+        let inherited_directories = guessed.map(|directory| directory.path.clone()).collect();
         let Self { settings, program, serving, recorded, .. } = self;
         let (min_instances, max_instances) = bounds(settings.instances);
         let is_dropped = |name: &&String| {
             settings.cron.as_ref().is_some_and(|jobs| !jobs.iter().any(|job| job.name.as_str() == *name))
         };
-        let remove_cron = before.iter().flat_map(|it| it.cron.keys()).filter(is_dropped).cloned().collect();
+        let remove_cron =
+            before.iter().flat_map(|before| before.cron.keys()).filter(is_dropped).cloned().collect();
         let jobs = settings.cron.into_iter().flatten();
         let has_no_route = settings.routes.as_ref().is_some_and(Vec::is_empty);
-        let own_routes = |it: &v1::App| {
+        let own_routes = |app: &v1::App| {
             // Leave out the default route, which is the last in the list.
-            it.routes[..it.routes.len().saturating_sub(it.default_route.into())].to_vec()
+            app.routes[..app.routes.len().saturating_sub(app.default_route.into())].to_vec()
         };
         let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
         AppChange {
             program: Some(program),
-            packages: Some(settings.packages.unwrap_or_default())
-                .filter(|packages| !packages.is_empty() || before.is_some_and(|it| !it.packages.is_empty())),
+            packages: Some(settings.packages.unwrap_or_default()).filter(|packages| {
+                !packages.is_empty() || before.is_some_and(|before| !before.packages.is_empty())
+            }),
             mounts: Some(mounts),
             persistent_share: is_new.then(|| owner.own_share()),
             inherited_directories,
@@ -242,7 +246,9 @@ impl Plan {
             remove_routes: before.filter(|_| has_no_route).map(own_routes).unwrap_or_default(),
             default_route: has_no_route.then_some(false),
             cron: jobs
-                .map(|it| (it.name.to_string(), v1::CronJob { schedule: it.schedule, command: it.command }))
+                .map(|job| {
+                    (job.name.to_string(), v1::CronJob { schedule: job.schedule, command: job.command })
+                })
                 .collect(),
             remove_cron,
             ..AppChange::default()
@@ -264,7 +270,7 @@ fn check_restrictions(all: &[Restriction], prepared: &Prepared, before: Option<&
 /// API refuses as too large.
 pub fn bounds(instances: Option<Instances>) -> (Option<u8>, Option<u8>) {
     let narrow = |count| u8::try_from(count).unwrap_or(u8::MAX);
-    instances.map(|it| (narrow(it.min), narrow(it.max))).unzip()
+    instances.map(|instances| (narrow(instances.min), narrow(instances.max))).unzip()
 }
 
 /// Where the certificate of a route's host comes from.
@@ -280,7 +286,7 @@ pub enum CertificateSource {
 impl CertificateSource {
     pub fn of(host: &str, existing: Option<&v1::Certificate>, city: &v1::AppSettings) -> Self {
         // Use the existing certificate, unless it was never issued and its last ACME order has failed.
-        if existing.is_some_and(|it| it.issued.is_some() || it.failure.is_none()) {
+        if existing.is_some_and(|certificate| certificate.issued.is_some() || certificate.failure.is_none()) {
             Self::Existing
         } else if city.wildcard.is_some()
             && host.split_once('.').is_some_and(|(_, parent)| parent == city.domain)

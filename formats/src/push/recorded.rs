@@ -54,7 +54,8 @@ impl Record {
         check_overlays(before, prepared)?;
         let stated_runtime =
             prepared.stated.runtime.as_ref().filter(|_| prepared.origins.contains_key("runtime"));
-        let is_other_runtime = stated_runtime.is_some_and(|it| it.runtime.word() != before.program.runtime);
+        let is_other_runtime =
+            stated_runtime.is_some_and(|runtime| runtime.runtime.word() != before.program.runtime);
         let mut record = Self { dropped: prepared.reset.clone(), ..Self::default() };
         for (key, source) in before.stated.iter().filter(|(key, _)| !prepared.origins.contains_key(*key)) {
             if prepared.origin_files.contains(source) || is_other_runtime && OF_THE_RUNTIME.contains(&&**key)
@@ -72,7 +73,7 @@ impl Record {
     }
 
     pub fn is_dropped(&self, key: &str) -> bool {
-        self.dropped.iter().any(|it| it == key || it == table(key))
+        self.dropped.iter().any(|dropped| dropped == key || dropped == table(key))
     }
 
     /// A summary for the output of a push.
@@ -95,7 +96,7 @@ impl Record {
 fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
     let missing = before.program.overlays.iter().filter(|path| !prepared.stated.overlays.contains_key(*path));
     let missing: Vec<&str> = missing.map(String::as_str).collect();
-    if missing.is_empty() || prepared.reset.iter().any(|it| it == "overlay") {
+    if missing.is_empty() || prepared.reset.iter().any(|reset| reset == "overlay") {
         return Ok(());
     }
     let flags: Vec<String> = missing.iter().map(|path| format!("--overlay FILE:{}", quoted(path))).collect();
@@ -110,7 +111,7 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
 /// Converts the application's current configuration to `Settings`, as if the user had stated every value.
 fn values(before: &v1::App) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else { return Settings::default() };
-    let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
+    let shared = before.mounts.iter().map(|mount| SharedDirectory { path: mount.path.clone(), share: None });
     // A detected static directory that the user turned off is absent from the program, so recover it from the
     // keys in `before.stated`.
     let turned_off =
@@ -129,7 +130,7 @@ fn values(before: &v1::App) -> Settings {
         writable: Some(program.writable.into_iter().collect()),
         static_dirs: turned_off.chain(program.static_dirs).collect(),
         php: program.php_settings,
-        allow_private: before.serving.as_ref().map(|it| it.allowed.clone()),
+        allow_private: before.serving.as_ref().map(|serving| serving.allowed.clone()),
         shared: Some(shared.collect()),
         ..Settings::default()
     }

@@ -130,15 +130,15 @@ impl<'a> Owner<'a> {
     ) -> Self {
         Self {
             name,
-            project: existing.and_then(|it| Some(it.project.as_ref()?.id.clone())).or(project),
-            network: existing.and_then(|it| Some(it.spec.network.as_ref()?.id.clone())),
+            project: existing.and_then(|existing| Some(existing.project.as_ref()?.id.clone())).or(project),
+            network: existing.and_then(|existing| Some(existing.spec.network.as_ref()?.id.clone())),
             is_new: existing.is_none(),
             is_php: program.runtime == Runtime::Php.word(),
-            share: own_share(name, existing.map(|it| &it.spec)),
+            share: own_share(name, existing.map(|existing| &existing.spec)),
             persistent: existing
-                .and_then(|it| it.spec.persistent_share.as_deref())
+                .and_then(|existing| existing.spec.persistent_share.as_deref())
                 .map(|share| (share, program.runtime == Runtime::Oci.word())),
-            bound: existing.map_or(&[], |it| &it.spec.databases),
+            bound: existing.map_or(&[], |existing| &existing.spec.databases),
             login_users: existing.map_or(&[], |app| &app.spec.logins.users),
             city: v1::AppCapacity::default(),
         }
@@ -146,7 +146,7 @@ impl<'a> Owner<'a> {
 
     /// Chooses the name of a database for which the user has stated only the engine.
     pub fn database_name(&self, engine: Engine, is_first: bool) -> String {
-        match self.bound.iter().find(|it| it.engine == engine.word()) {
+        match self.bound.iter().find(|binding| binding.engine == engine.word()) {
             Some(bound) => bound.database.name.clone(),
             None if is_first && self.bound.is_empty() => self.name.to_owned(),
             None => joined(self.name, engine.word()),
@@ -156,30 +156,35 @@ impl<'a> Owner<'a> {
     /// Returns the database that is actually bound for a stated name. A rollback with data binds a copy such
     /// as `NAME-r7`, while the settings still state `NAME`, which has the abandoned data.
     fn after_rollbacks(&self, stated: &str) -> String {
-        let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+        let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let is_restored = |name: &&str| {
             let numbers = name.strip_prefix(stated).and_then(|rest| rest.strip_prefix("-r"));
             numbers.is_some_and(|it| it.split("-r").all(is_number))
         };
-        self.bound.iter().map(|it| it.database.name.as_str()).find(is_restored).unwrap_or(stated).to_owned()
+        self.bound
+            .iter()
+            .map(|binding| binding.database.name.as_str())
+            .find(is_restored)
+            .unwrap_or(stated)
+            .to_owned()
     }
 
     /// The databases that the settings state, each with a name.
     pub fn databases(&self, stated: &[crate::Database]) -> Vec<WantedDatabase> {
-        let wanted = stated.iter().enumerate().map(|(at, it)| {
-            let named = it.name.as_ref().map(|name| self.after_rollbacks(name.as_str()));
-            let unnamed = || it.engine.map(|engine| self.database_name(engine, at == 0));
+        let wanted = stated.iter().enumerate().map(|(at, database)| {
+            let named = database.name.as_ref().map(|name| self.after_rollbacks(name.as_str()));
+            let unnamed = || database.engine.map(|engine| self.database_name(engine, at == 0));
             WantedDatabase {
                 name: named.or_else(unnamed).unwrap_or_default(),
-                engine: it.engine,
-                any_login: it.any_login,
-                logins: it.stock.logins.clone(),
-                scheme: it.scheme.clone(),
-                schema: it.stock.schema.clone(),
-                version: it.stock.version.clone(),
-                locale: it.stock.locale.clone(),
-                extension: it.stock.extension.clone(),
-                settings: it.stock.settings.clone(),
+                engine: database.engine,
+                any_login: database.any_login,
+                logins: database.stock.logins.clone(),
+                scheme: database.scheme.clone(),
+                schema: database.stock.schema.clone(),
+                version: database.stock.version.clone(),
+                locale: database.stock.locale.clone(),
+                extension: database.stock.extension.clone(),
+                settings: database.stock.settings.clone(),
                 ..WantedDatabase::default()
             }
         });
@@ -194,7 +199,7 @@ impl<'a> Owner<'a> {
         demand: v1::CapacityQuery,
     ) -> Option<v1::CapacityQuery> {
         let mut query = v1::CapacityQuery { project: self.project.clone(), ..demand };
-        for new in missing.filter(|it| it.engine.is_some()) {
+        for new in missing.filter(|wanted| wanted.engine.is_some()) {
             let memory_mib = new.memory_mib.unwrap_or(DATABASE_MEMORY_MIB);
             let storage_mib = new.storage_mib.unwrap_or(DATABASE_STORAGE_MIB);
             query.database_memory_mib = query.database_memory_mib.saturating_add(memory_mib);
@@ -245,9 +250,11 @@ impl<'a> Owner<'a> {
     /// does not lock it out. A user may do everything with all tables, unless a dump has restricted it.
     pub fn binding(&self, wanted: &WantedDatabase, database: &Resource<Database>) -> Binding {
         let spec = &database.spec;
-        let bound =
-            self.bound.iter().find(|it| it.database.id == database.id && spec.users.contains(&it.user));
-        let schema = wanted.schema.clone().or_else(|| bound.map(|it| it.schema.clone()));
+        let bound = self
+            .bound
+            .iter()
+            .find(|binding| binding.database.id == database.id && spec.users.contains(&binding.user));
+        let schema = wanted.schema.clone().or_else(|| bound.map(|binding| binding.schema.clone()));
         let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
         let bound = bound.filter(|bound| wanted.user.as_ref().is_none_or(|user| *user == bound.user));
         let name = wanted.user.clone().unwrap_or_else(|| self.user_name(spec));
@@ -259,13 +266,13 @@ impl<'a> Owner<'a> {
         };
         let change = DatabaseChange {
             user: user.clone(),
-            extension: wanted.extension.clone().filter(|it| !spec.extensions.contains(it)),
+            extension: wanted.extension.clone().filter(|extension| !spec.extensions.contains(extension)),
             database: Some(schema.clone()).filter(|schema| !spec.databases.contains(schema)),
             settings: wanted.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             ..DatabaseChange::default()
         };
         let (own, password) =
-            user.clone().filter(|_| bound.is_none()).map(|it| (it.name, it.password)).unzip();
+            user.clone().filter(|_| bound.is_none()).map(|user| (user.name, user.password)).unzip();
         let bind = AppBind {
             database: database.id.clone(),
             user: own,
@@ -276,7 +283,12 @@ impl<'a> Owner<'a> {
             logins: wanted.logins.clone(),
             scheme: wanted.scheme.clone(),
         };
-        Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }
+        Binding {
+            change: Some(change).filter(|change| *change != DatabaseChange::default()),
+            user,
+            schema,
+            bind,
+        }
     }
 
     /// The name of the application's own database user. A new application does not take the user of an earlier
@@ -298,19 +310,20 @@ impl<'a> Owner<'a> {
     /// Plans the mounts of shared directories. One that is already mounted stays on its share, unless another
     /// share is named for it.
     pub fn mounts(&self, shared: &[SharedDirectory], before: &[AppMount]) -> Vec<AppMount> {
-        let mount = |it: &SharedDirectory| {
-            let named = it.share.as_ref().map(ToString::to_string);
-            let is_same = |old: &&AppMount| old.path == it.path && named.iter().all(|it| *it == old.share);
+        let mount = |directory: &SharedDirectory| {
+            let named = directory.share.as_ref().map(ToString::to_string);
+            let is_same =
+                |old: &&AppMount| old.path == directory.path && named.iter().all(|name| *name == old.share);
             let is_alone =
-                named.is_some() && shared.iter().filter(|other| other.share == it.share).count() == 1;
+                named.is_some() && shared.iter().filter(|other| other.share == directory.share).count() == 1;
             let kept = before.iter().find(is_same).cloned();
-            kept.or_else(|| self.mount_in_place(&it.path).filter(|_| named.is_none())).unwrap_or_else(|| {
-                AppMount {
-                    path: it.path.clone(),
+            kept.or_else(|| self.mount_in_place(&directory.path).filter(|_| named.is_none())).unwrap_or_else(
+                || AppMount {
+                    path: directory.path.clone(),
                     share: named.clone().unwrap_or_else(|| self.own_share()),
-                    directory: if is_alone { "" } else { it.path.trim_start_matches('/') }.into(),
-                }
-            })
+                    directory: if is_alone { "" } else { directory.path.trim_start_matches('/') }.into(),
+                },
+            )
         };
         shared.iter().map(mount).collect()
     }

@@ -27,28 +27,34 @@ impl Plan {
             self.select_database_versions(city);
         }
         let language = self.program.runtime.clone();
-        let Some(default) =
-            city.runtimes.iter().find(|it| it.default && series(&language, &it.name).is_some())
+        let Some(default) = city
+            .runtimes
+            .iter()
+            .find(|runtime| runtime.default && series(&language, &runtime.name).is_some())
         else {
             // A city that still has servers of release 0.3 has only Debian 12's language versions, and may
             // not list them by name. A request for such a version then needs no named runtime.
-            let original = Runtime::from_word(&language).and_then(|it| Software::Language(it).original());
-            let is_offered = |name: &str| city.runtimes.iter().any(|it| it.name == name);
-            self.program.root.take_if(|it| {
-                original.is_some_and(|original| original.name().as_str() == it) && !is_offered(it)
+            let original =
+                Runtime::from_word(&language).and_then(|runtime| Software::Language(runtime).original());
+            let is_offered = |name: &str| city.runtimes.iter().any(|runtime| runtime.name == name);
+            self.program.root.take_if(|root| {
+                original.is_some_and(|original| original.name().as_str() == root) && !is_offered(root)
             });
             return check_runtime(&self.program, city);
         };
         check_runtime(&self.program, city)?;
         let Some(required) = self.requirement.clone() else { return Ok(()) };
-        let current =
-            before.filter(|it| it.program.runtime == language).and_then(|it| it.runtime_version.as_deref());
-        let is_admitted = |name: &str| series(&language, name).is_none_or(|it| required.admits(it));
+        let current = before
+            .filter(|before| before.program.runtime == language)
+            .and_then(|before| before.runtime_version.as_deref());
+        let is_admitted = |name: &str| series(&language, name).is_none_or(|series| required.admits(series));
         let kept = self.program.root.clone().or(current.map(str::to_owned));
-        let needs_later = |name: &str| series(&language, name).is_some_and(|it| required.needs_later(it));
+        let needs_later =
+            |name: &str| series(&language, name).is_some_and(|series| required.needs_later(series));
         match kept {
             Some(kept) if is_admitted(&kept) => {
-                self.program.root = self.program.root.take().or(before.and_then(|it| it.program.root.clone()))
+                self.program.root =
+                    self.program.root.take().or(before.and_then(|before| before.program.root.clone()))
             }
             Some(kept) if self.is_version_stated || !needs_later(&kept) => {
                 let reason = format!(
@@ -72,16 +78,20 @@ impl Plan {
 }
 
 fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings) -> Result<&'a str, Refusal> {
-    let offered = city.runtimes.iter().filter_map(|it| Some((it, series(language, &it.name)?)));
+    let offered =
+        city.runtimes.iter().filter_map(|runtime| Some((runtime, series(language, &runtime.name)?)));
     let mut offered: Vec<(&v1::AppRuntime, &str)> = offered.collect();
-    let numbers = |series: &str| series.split('.').map(|it| it.parse().unwrap_or(0)).collect::<Vec<u32>>();
-    offered.sort_by_key(|(it, series)| std::cmp::Reverse((it.default, numbers(series))));
+    let numbers =
+        |series: &str| series.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u32>>();
+    offered.sort_by_key(|(runtime, series)| std::cmp::Reverse((runtime.default, numbers(series))));
     if let Some((found, _)) = offered.iter().find(|(_, series)| required.admits(series)) {
         return Ok(&found.name);
     }
-    let names: Vec<&str> = offered.iter().map(|(it, _)| it.name.as_str()).collect();
-    let newest =
-        offered.iter().max_by_key(|(_, series)| numbers(series)).map_or(language, |(it, _)| &it.name);
+    let names: Vec<&str> = offered.iter().map(|(runtime, _)| runtime.name.as_str()).collect();
+    let newest = offered
+        .iter()
+        .max_by_key(|(_, series)| numbers(series))
+        .map_or(language, |(runtime, _)| &runtime.name);
     Err(Refusal {
         what: format!(
             "{} requires {language} {}, and the city has {}",
@@ -100,7 +110,7 @@ fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings)
 /// creation of the database.
 pub fn check_runtime(program: &v1::AppProgram, city: &v1::AppSettings) -> Result<(), Refusal> {
     match &program.root {
-        Some(root) if !city.runtimes.iter().any(|it| it.name == *root) => Err(Refusal {
+        Some(root) if !city.runtimes.iter().any(|runtime| runtime.name == *root) => Err(Refusal {
             what: format!("the city has no runtime {root}"),
             remedy: format!(
                 "see those that it has: scpctl app runtime list. An administrator adds it: scpctl app runtime add {root}"

@@ -50,8 +50,9 @@ impl CodePage {
     pub fn guess(names: &[Vec<u8>], text: &str) -> (Self, bool) {
         let parts = names.iter().flat_map(|name| name.split(|byte| b"/\\".contains(byte)));
         let parts: BTreeSet<&[u8]> = parts.filter(|part| !part.is_ascii()).collect();
-        let score =
-            |page: Self| parts.iter().take(NAMES_MAX).filter(|it| text.contains(&page.decode(it))).count();
+        let score = |page: Self| {
+            parts.iter().take(NAMES_MAX).filter(|part| text.contains(&page.decode(part))).count()
+        };
         let scores: Vec<(Self, usize)> = PAGES.iter().map(|page| (*page, score(*page))).collect();
         let most = scores.iter().map(|it| it.1).max().unwrap_or_default();
         let mut best = scores.into_iter().filter(|it| it.1 == most).map(|it| it.0);

@@ -122,7 +122,7 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
             && text.len() < MENTIONS_BYTES_MAX
             && archive
                 .by_index(index)
-                .is_ok_and(|it| it.take(REFERRING_BYTES_MAX).read_to_end(&mut bytes).is_ok())
+                .is_ok_and(|entry| entry.take(REFERRING_BYTES_MAX).read_to_end(&mut bytes).is_ok())
         {
             searched += bytes.len();
             text += &code_page::mentions(&bytes);

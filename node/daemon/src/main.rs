@@ -40,7 +40,9 @@ fn main() -> Result<ExitCode> {
     // Data path processes run this same executable. Each driver's subcommands have their own prefix.
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let prefixes = ["volume-", "database-", "router-", "share-", "app-"];
-    if let Some(word) = arguments.first().filter(|word| prefixes.iter().any(|it| word.starts_with(it))) {
+    if let Some(word) =
+        arguments.first().filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
+    {
         // Data path processes inherit the priority of `scpd`. Lower it for a job, which only packs or unpacks
         // a tenant's files.
         if word == "app-job" {

@@ -337,7 +337,7 @@ impl Memory {
     }
 
     fn is_paused(&self, id: ResourceId) -> bool {
-        self.busy.contains(&id) || self.refuses.get(&id).is_some_and(|it| Instant::now() < it.until)
+        self.busy.contains(&id) || self.refuses.get(&id).is_some_and(|refusal| Instant::now() < refusal.until)
     }
 
     fn keep_only(&mut self, alerts: &[(&Resource, &Alert)]) {

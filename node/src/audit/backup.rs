@@ -50,8 +50,8 @@ impl Archive {
         let _files = self.expiry.read().unwrap_or_else(PoisonError::into_inner);
         self.synced();
         let mut paths = file::all(&self.dir)?;
-        paths.retain(|it| {
-            file::first_index(it).is_some_and(|first| withheld_through < first && first <= state.index)
+        paths.retain(|path| {
+            file::first_index(path).is_some_and(|first| withheld_through < first && first <= state.index)
         });
         let describe = |path: &PathBuf| {
             let size_bytes = match paths.last() == Some(path) {

@@ -160,11 +160,11 @@ impl Service for Countersigner {
         let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
         let takes_part = state.level >= Level::THIRD && self.cluster.leader() == Some(self.proposer.me());
         let has_conflict =
-            |id| state.audit_witnesses().any(|(it, held)| it.id == id && held.conflict.is_some());
+            |id| state.audit_witnesses().any(|(resource, held)| resource.id == id && held.conflict.is_some());
         let treaties: Vec<ResourceId> = state
             .each::<Treaty>()
-            .filter(|(it, treaty)| takes_part && treaty.is_in_force(now) && !has_conflict(it.id))
-            .map(|(it, _)| it.id)
+            .filter(|(resource, treaty)| takes_part && treaty.is_in_force(now) && !has_conflict(resource.id))
+            .map(|(resource, _)| resource.id)
             .collect();
         self.due.retain(|treaty, _| treaties.contains(treaty));
         let is_due = |treaty: &ResourceId| self.due.get(treaty).is_none_or(|(at, _)| *at <= Instant::now());

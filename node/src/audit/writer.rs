@@ -256,7 +256,9 @@ pub fn remove_expired(dir: &Path, now: Timestamp) -> io::Result<()> {
     for (at, path) in files.iter().enumerate().skip(1) {
         match file::read(path)?.pieces.first() {
             None => {}
-            Some(Piece::Record(first)) if first.time().is_some_and(|it| now.since_ms(it) > RETENTION_MS) => {
+            Some(Piece::Record(first))
+                if first.time().is_some_and(|time| now.since_ms(time) > RETENTION_MS) =>
+            {
                 expired = at
             }
             Some(_) => break,

@@ -78,7 +78,7 @@ impl About {
         let mut tags =
             vec![format!("city:{city}"), format!("kind:{}", item.kind.word()), format!("name:{}", item.name)];
         tags.extend(self.backup.project.is_some().then(|| format!("id:{}", item.subject.id())));
-        tags.extend(self.backup.chain.as_ref().map(|it| format!("chain:{}", it.started_at.0)));
+        tags.extend(self.backup.chain.as_ref().map(|chain| format!("chain:{}", chain.started_at.0)));
         tags
     }
 }

@@ -69,18 +69,18 @@ impl Saver<'_> {
     ) -> Result<CatalogEntry> {
         let backups = &self.job.backups;
         let mut about = self.about(state, backups.now())?;
-        about.audit = contents.audit.iter().map(|it| it.name.clone()).collect();
+        about.audit = contents.audit.iter().map(|file| file.name.clone()).collect();
         let mut images = BTreeMap::new();
         for image in state.images_for_target(&self.job.key, backups.now()) {
             images.insert(image_path(image.content.digest), Arc::new(image.clone()));
         }
         let fewest = images.len().saturating_sub(OMITTED_IMAGES_MAX);
         loop {
-            let bytes = images.values().map(|it| it.content.size_bytes).sum::<u64>()
-                + contents.audit.iter().map(|it| it.size_bytes).sum::<u64>()
+            let bytes = images.values().map(|image| image.content.size_bytes).sum::<u64>()
+                + contents.audit.iter().map(|file| file.size_bytes).sum::<u64>()
                 + contents.files.iter().map(|it| it.1.len() as u64).sum::<u64>();
             (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
-            about.backup.images = images.values().map(|it| it.content.digest).collect();
+            about.backup.images = images.values().map(|image| image.content.digest).collect();
             let mut tree = self.tree(state, &about).await?;
             for (path, bytes) in &contents.files {
                 tree.add_bytes(path, bytes.clone())?;
@@ -100,7 +100,7 @@ impl Saver<'_> {
                 Err(Error::Source { path, why }) if images.contains_key(&path) && images.len() > fewest => {
                     let omitted = images.remove(&path);
                     contents.omission =
-                        omitted.map(|it| anyhow!("it was saved without the image {}: {why}", it.name));
+                        omitted.map(|image| anyhow!("it was saved without the image {}: {why}", image.name));
                 }
                 stored => return Ok(stored?),
             }
@@ -117,7 +117,7 @@ fn open_image(backups: Backups, image: Arc<Image>) -> BoxFuture<'static, io::Res
         let state = backups.state();
         let here = state.nodes.get(&backups.proposer.me());
         if let Some(rule) =
-            here.and_then(|it| state.forbids_transit(Subject::Image(image.id), it, backups.now()))
+            here.and_then(|node| state.forbids_transit(Subject::Image(image.id), node, backups.now()))
         {
             return Err(io::Error::other(format!("it may not pass through this server: {rule}")));
         }
@@ -135,7 +135,7 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
     let files = vec![(STATE, Bytes::from(file)), (PASSWORDS, Bytes::from(passwords(backups, &saved, key)?))];
     let withheld_through = state.audit_withheld_through(&key.target, now);
     let archive = backups.audit.as_ref().context("this server could not open it");
-    let audit = archive.and_then(|it| Ok(it.files_to_back_up(me, state, withheld_through)?));
+    let audit = archive.and_then(|archive| Ok(archive.files_to_back_up(me, state, withheld_through)?));
     Ok(match audit.context("it was saved without the audit log") {
         Ok(audit) => Contents { files, audit, omission: None },
         Err(error) => Contents { files, audit: Vec::new(), omission: Some(error) },
@@ -146,7 +146,7 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
 /// deleted projects.
 fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
     let mut names = saved.deleted_projects_with_backups();
-    names.extend(saved.tenancy.projects.values().map(|it| (it.id, it.name.clone())));
+    names.extend(saved.tenancy.projects.values().map(|project| (project.id, project.name.clone())));
     let target = saved.backups.targets.get(&key.target).context("the target was removed")?;
     let sending = saved.sending_directory(&key.target);
     let directories = if sending.is_some() { saved.key_directories(&key.target) } else { vec![None] };

@@ -156,7 +156,8 @@ impl Backups {
     }
 
     async fn report_damage(&self, key: &RepositoryKey, why: String) -> Result<()> {
-        let identity = self.state().backups.targets.get(&key.target).map(|it| it.access.identity.clone());
+        let identity =
+            self.state().backups.targets.get(&key.target).map(|target| target.access.identity.clone());
         let Some(identity) = identity else { return Ok(()) };
         let (node, target) = (self.proposer.me(), key.target.clone());
         let report = TargetReport::Repository(key.project, RepositoryReport::Damage(Some(why)));
@@ -240,7 +241,7 @@ impl Backups {
         name: &Name,
         sends_to: Option<RepositoryKey>,
     ) -> Result<(Connection, Target)> {
-        let access = self.state().backups.targets.get(name).map(|it| it.access.clone());
+        let access = self.state().backups.targets.get(name).map(|target| target.access.clone());
         let access = access.with_context(|| message::unknown_target(name).english())?;
         let id = access.identity.parse::<Digest>().ok().context("the target's identity is invalid")?;
         let connection = self.connect_location(&access.location, &access.credentials, sends_to).await?;

@@ -43,7 +43,9 @@ impl Saver<'_> {
         let mut listing = driver.list_archive(name, known).await?;
         let completeness = match self.ticket {
             Some(_) => listing.await_moment(known, now).await.map_err(anyhow::Error::from),
-            None if listing.until(known).is_some_and(|it| now.since_ms(it) <= ARCHIVE_LAG_MS_MAX) => Ok(()),
+            None if listing.until(known).is_some_and(|until| now.since_ms(until) <= ARCHIVE_LAG_MS_MAX) => {
+                Ok(())
+            }
             None => Err(anyhow!("its log is not being archived. See why: scpctl db show {id}")),
         };
         backups.proposer.raft.linearizable().await?;
@@ -53,18 +55,18 @@ impl Saver<'_> {
         // everything. Force one by treating the last millisecond as unsent.
         let overlap_ms = u64::from(self.ticket.is_some());
         let basis =
-            sent.map(|it| ChainRange { until: Timestamp(it.until.0.saturating_sub(overlap_ms)), ..it });
+            sent.map(|sent| ChainRange { until: Timestamp(sent.until.0.saturating_sub(overlap_ms)), ..sent });
         let chains = archive.listing.chains(known, basis, self.needed_from(&archive.state, now))?;
-        let has_new_log = chains.iter().any(|chain| sent.is_none_or(|it| chain.has_new_log(it)));
+        let has_new_log = chains.iter().any(|chain| sent.is_none_or(|sent| chain.has_new_log(sent)));
         if !has_new_log && (self.ticket.is_none() || completeness.is_err()) {
             return completeness;
         }
-        let oldest = chains.first().map(|it| it.range.started_at);
+        let oldest = chains.first().map(|chain| chain.range.started_at);
         let entry = match self.send(&archive, chains).await {
             // A source file is unreadable. Retry from a later full backup, which does not depend on the older files.
             Err(error) if matches!(error.downcast_ref::<Error>(), Some(Error::Source { .. })) => {
                 let mut later = archive.listing.chains(known, None, backups.now())?;
-                later.retain(|it| Some(it.range.started_at) > oldest);
+                later.retain(|chain| Some(chain.range.started_at) > oldest);
                 if later.is_empty() {
                     return Err(error);
                 }
@@ -82,15 +84,17 @@ impl Saver<'_> {
             let SavedChain { started_at, from, position } = entry.backup.chain.clone()?;
             Some(ChainRange { started_at, from, until: entry.backup.at, position })
         });
-        ranges.max_by_key(|it| (it.started_at, it.until))
+        ranges.max_by_key(|range| (range.started_at, range.until))
     }
 
     /// The earliest time to which the database must be restorable from the target, so that it can be restored
     /// together with the newest backup of each application that uses it.
     fn needed_from(&self, state: &State, now: Timestamp) -> Timestamp {
         let Some(history) = state.backup_history(&self.job.key) else { return now };
-        let users = history.objects().into_iter().filter(|it| it.uses.contains(&self.item));
-        users.filter_map(|it| Some(history.entries(it.subject).last()?.backup.at)).fold(now, Timestamp::min)
+        let users = history.objects().into_iter().filter(|object| object.uses.contains(&self.item));
+        users
+            .filter_map(|user| Some(history.entries(user.subject).last()?.backup.at))
+            .fold(now, Timestamp::min)
     }
 
     /// Sends each chain (a full backup with its subsequent log) to the target. Reports each resulting
@@ -103,7 +107,7 @@ impl Saver<'_> {
                 self.job.report(RepositoryReport::Saved { ticket: None, entry }).await?;
             }
             let ChainRange { started_at, from, until, position } = chain.range;
-            let bytes: u64 = chain.files.iter().map(|it| it.bytes).sum();
+            let bytes: u64 = chain.files.iter().map(|file| file.bytes).sum();
             let description = listing.describe(spec(state, *id)?, state.main_schema(*id).cloned(), &chain);
             let mut about = self.about(state, until)?;
             about.backup.chain = Some(SavedChain { started_at, from, position });

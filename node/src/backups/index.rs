@@ -26,7 +26,8 @@ const ENTRIES_MAX: usize = 100;
 /// Whether a snapshot was saved by this city, or by a city from which this one was rebuilt.
 pub(super) fn is_own(state: &State, snapshot: &Snapshot) -> bool {
     city_of(snapshot).is_some_and(|city| {
-        state.city.as_ref().is_some_and(|it| it.id == city) || state.backups.lineage.ancestor(city).is_some()
+        state.city.as_ref().is_some_and(|own| own.id == city)
+            || state.backups.lineage.ancestor(city).is_some()
     })
 }
 
@@ -60,7 +61,7 @@ impl Job {
                 }
                 open.connection.run(open.repository.snapshot_ids()).await?.into_iter().collect()
             }
-            all => all?.iter().map(|it| it.id).collect(),
+            all => all?.iter().map(|snapshot| snapshot.id).collect(),
         };
 
         let expected =
@@ -68,7 +69,9 @@ impl Job {
         let gone: Vec<Digest> =
             expected.map(|entry| entry.snapshot).filter(|id| !present.contains(id)).collect();
         let mut unknown = listing.snapshots;
-        unknown.retain(|it| !known.knows(&it.id) && !known.is_broken(&it.id) && is_own(&state, it));
+        unknown.retain(|snapshot| {
+            !known.knows(&snapshot.id) && !known.is_broken(&snapshot.id) && is_own(&state, snapshot)
+        });
         let unknown = Box::pin(self.trusted(open, unknown)).await?;
         if !gone.is_empty() {
             // Verify the target's identity before reporting snapshots as gone: another backup disk of this
@@ -96,18 +99,22 @@ impl Job {
     fn looks_for_damage(&self) -> bool {
         let state = self.backups.state();
         state.deletion_hold(&self.key.target).is_none()
-            && state.backups.repositories.get(&self.key).is_some_and(|it| it.status.damage.is_none())
+            && state
+                .backups
+                .repositories
+                .get(&self.key)
+                .is_some_and(|repository| repository.status.damage.is_none())
     }
 
     /// Adds unknown snapshots to the catalog, and forgets those that are definitely unfinished. Returns those
     /// with lost or corrupt data, which are left to the repository check.
     async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
         let OpenRepository { connection, repository, .. } = open;
-        let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
+        let ids: Vec<Digest> = unknown.iter().map(|snapshot| snapshot.id).collect();
         let broken = connection.run(repository.broken_snapshots(&ids)).await?;
         let mut skipped: Vec<Snapshot> =
-            unknown.iter().filter(|it| broken.contains(&it.id)).cloned().collect();
-        unknown.retain(|it| !broken.contains(&it.id));
+            unknown.iter().filter(|snapshot| broken.contains(&snapshot.id)).cloned().collect();
+        unknown.retain(|snapshot| !broken.contains(&snapshot.id));
         let reader = connection.run(repository.reader()).await?;
         let (mut entries, mut incomplete) = (Vec::new(), Vec::new());
         let mut chains = BTreeMap::<Vec<String>, BackupDescription>::new();

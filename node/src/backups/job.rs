@@ -65,14 +65,18 @@ impl Work {
         let tasks = state.backup_tasks_due(key, now).into_iter().map(|task| match task {
             RepositoryTask::Index => Self::Index,
             RepositoryTask::ExtendLocks => Self::ExtendLocks,
-            RepositoryTask::Check if repository.is_some_and(|it| it.status.damage.is_some()) => Self::Repair,
+            RepositoryTask::Check
+                if repository.is_some_and(|repository| repository.status.damage.is_some()) =>
+            {
+                Self::Repair
+            }
             RepositoryTask::Check => Self::Check,
             RepositoryTask::Prune => Self::Prune,
             RepositoryTask::Remove => Self::Remove,
         });
         let others = [
-            (Self::Expire, repository.is_some_and(|it| !it.catalog.is_empty())),
-            (Self::Forget, repository.is_some_and(|it| !it.expired.is_empty())),
+            (Self::Expire, repository.is_some_and(|repository| !repository.catalog.is_empty())),
+            (Self::Forget, repository.is_some_and(|repository| !repository.expired.is_empty())),
             (Self::Backups, !state.backups_due_in(key, now).is_empty()),
             (Self::Logs, repository.is_some() && key.project.is_some()),
         ];
@@ -160,12 +164,12 @@ impl Backups {
     pub fn progress(&self, target: &Name) -> Vec<BackupProgress> {
         let activities = lock(&self.activities.0);
         let own = activities.iter().filter(|(id, _)| id.0.target == *target);
-        let progress = own.map(|(_, it)| {
-            let done_bytes = match it.total_bytes {
-                0 => it.started.elapsed().as_secs(),
-                _ => it.read_bytes.load(Ordering::Relaxed),
+        let progress = own.map(|(_, progress)| {
+            let done_bytes = match progress.total_bytes {
+                0 => progress.started.elapsed().as_secs(),
+                _ => progress.read_bytes.load(Ordering::Relaxed),
             };
-            BackupProgress { item: it.item, done_bytes, total_bytes: it.total_bytes }
+            BackupProgress { item: progress.item, done_bytes, total_bytes: progress.total_bytes }
         });
         progress.collect()
     }
@@ -290,8 +294,12 @@ impl Job {
     /// until its repositories are removed.
     pub(super) fn has_key(&self) -> bool {
         let state = self.backups.state();
-        self.key.project.is_none_or(|it| state.keys.projects.contains_key(&it))
-            || state.backups.repositories.get(&self.key).is_some_and(|it| it.status.sealed_password.is_some())
+        self.key.project.is_none_or(|project| state.keys.projects.contains_key(&project))
+            || state
+                .backups
+                .repositories
+                .get(&self.key)
+                .is_some_and(|repository| repository.status.sealed_password.is_some())
     }
 
     /// Logs a failure, and returns its text for the state.

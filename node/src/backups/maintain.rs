@@ -44,7 +44,7 @@ impl Job {
             // for a node that can reach the target.
             Some(error) if !self.is_permitted() => Err(error),
             error => {
-                let failure = error.map(|it| self.explain(self.key.owner(), &it));
+                let failure = error.map(|error| self.explain(self.key.owner(), &error));
                 self.report(RepositoryReport::Maintained { task, failure }).await
             }
         }
@@ -56,7 +56,7 @@ impl Job {
             .backups
             .repositories
             .get(&self.key)
-            .map(|it| it.status.clone())
+            .map(|repository| repository.status.clone())
             .unwrap_or_default()
     }
 
@@ -150,7 +150,11 @@ impl Job {
 
             let listed = connection.run(repository.snapshots()).await?.all()?;
             let state = self.backups.state();
-            let own: Vec<Digest> = listed.iter().filter(|it| is_own(&state, it)).map(|it| it.id).collect();
+            let own: Vec<Digest> = listed
+                .iter()
+                .filter(|snapshot| is_own(&state, snapshot))
+                .map(|snapshot| snapshot.id)
+                .collect();
             broken.extend(connection.run(repository.broken_snapshots(&own)).await?);
         }
 

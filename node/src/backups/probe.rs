@@ -94,7 +94,9 @@ impl TargetHandle {
     /// Reads the target from the current state.
     pub(super) fn record(&self) -> Result<BackupTarget> {
         let target = self.backups.state().backups.targets.get(&self.name).cloned();
-        target.filter(|it| self.is_for(it)).with_context(|| message::unknown_target(&self.name).english())
+        target
+            .filter(|target| self.is_for(target))
+            .with_context(|| message::unknown_target(&self.name).english())
     }
 
     pub(super) async fn report(&self, report: TargetReport) -> Result<()> {
@@ -123,23 +125,24 @@ impl TargetHandle {
     pub(super) async fn probe(&self, age_max: Duration) -> Result<Option<TargetFault>> {
         let mut last = self.last.lock().await;
         let (target, me) = (self.record()?, self.backups.proposer.me());
-        let cached = last
-            .clone()
-            .filter(|it| it.trigger == trigger(&target) && it.at.elapsed() < it.valid_for.min(age_max));
+        let cached = last.clone().filter(|last| {
+            last.trigger == trigger(&target) && last.at.elapsed() < last.valid_for.min(age_max)
+        });
         let is_new = cached.is_none();
         let probed = match cached {
             Some(probed) => probed,
             None => {
-                let pause = last.as_ref().filter(|it| it.fault.is_some()).map(|it| it.valid_for);
+                let pause = last.as_ref().filter(|last| last.fault.is_some()).map(|last| last.valid_for);
                 self.measure(&target, pause).boxed().await
             }
         };
         *last = Some(probed.clone());
         let target = self.record()?;
-        let stored = target.reach.get(&me).map(|it| it.fault.as_ref());
+        let stored = target.reach.get(&me).map(|reach| reach.fault.as_ref());
         // Report the fault if its kind has changed. Compare its text only for a new probe result: the state
         // truncates long texts, so they would differ, and be reported, at every call.
-        let has_kind = stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|it| it.kind));
+        let has_kind =
+            stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|fault| fault.kind));
         if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }

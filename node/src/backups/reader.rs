@@ -135,7 +135,7 @@ impl Snapshot {
         Box::pin(stream::try_unfold(start, |(connection, mut items)| async move {
             let next = connection.run(items.try_next());
             let item = next.await.map_err(target_error)?;
-            io::Result::Ok(item.map(|it| (it, (connection, items))))
+            io::Result::Ok(item.map(|item| (item, (connection, items))))
         }))
     }
 
@@ -166,7 +166,7 @@ impl OpenBackup for Snapshot {
 
     fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize> {
         let maps = self.backup.manifest().volumes.iter();
-        maps.map(|(id, it)| (*id, VolumeSize { size_bytes: it.size_bytes, data_bytes: it.data_bytes() }))
+        maps.map(|(id, map)| (*id, VolumeSize { size_bytes: map.size_bytes, data_bytes: map.data_bytes() }))
             .collect()
     }
 

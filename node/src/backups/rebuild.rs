@@ -52,10 +52,10 @@ pub async fn store_recovery_key(
     });
     if !is_stored {
         let password = backups.password(city, directory).await?.parse::<Digest>().ok();
-        let sealed = password.and_then(|it| scp_keys::seal_key(it, recovery_key));
+        let sealed = password.and_then(|password| scp_keys::seal_key(password, recovery_key));
         let sealed = sealed.context("the recovery code's key is invalid")?.0;
         // Date the new entry after the previous one, even if the clock has been set back.
-        let time = entries.last().map_or(state.time, |it| state.time.max(it.time.plus_ms(1000)));
+        let time = entries.last().map_or(state.time, |entry| state.time.max(entry.time.plus_ms(1000)));
         return Ok(target.store_sealed(&SealedBlob { label, sealed, directory, time }).await?);
     }
 
@@ -72,20 +72,20 @@ pub async fn store_recovery_key(
 /// incomplete, or nothing may be deleted now.
 fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     let identity = target.id().to_string();
-    let (name, _) = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity)?;
+    let (name, _) = state.backups.targets.iter().find(|(_, target)| target.access.identity == identity)?;
     let key = RepositoryKey { target: name.clone(), project: None };
     let repository = state.backups.repositories.get(&key).filter(|_| state.may_expire(&key))?;
-    repository.catalog.values().map(|it| it.backup.at).min()
+    repository.catalog.values().map(|entry| entry.backup.at).min()
 }
 
 /// Finds the label of a recovery key that no backup needs any more. Each of `entries` is a password encrypted
 /// for one recovery key, and is needed by the backups made before the next entry. A label can recur, because
 /// a rebuild can reactivate an earlier recovery code.
 fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
-    let (past, needed) = entries.split_at(entries.iter().rposition(|it| it.time <= oldest_state)?);
+    let (past, needed) = entries.split_at(entries.iter().rposition(|entry| entry.time <= oldest_state)?);
     past.iter()
-        .filter_map(|it| it.tag("label"))
-        .find(|label| needed.iter().all(|it| it.tag("label") != Some(*label)))
+        .filter_map(|snapshot| snapshot.tag("label"))
+        .find(|label| needed.iter().all(|snapshot| snapshot.tag("label") != Some(*label)))
 }
 
 /// Undeletes a repository's deleted files. Returns whether the location retains deleted files at all.
@@ -114,7 +114,7 @@ pub(super) async fn revive_identity(
 }
 
 fn may_write(state: &State, key: &RepositoryKey) -> bool {
-    state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused)
+    state.backups.targets.get(&key.target).is_some_and(|target| !target.settings.is_paused)
 }
 
 impl Job {
@@ -243,31 +243,36 @@ impl Job {
         mut snapshots: Vec<Snapshot>,
     ) -> Result<Vec<Snapshot>> {
         let state = self.backups.state();
-        let own = state.city.as_ref().map(|it| it.id);
+        let own = state.city.as_ref().map(|city| city.id);
         let limit = |snapshot: &Snapshot| {
-            state.backups.lineage.trusted_until(city_of(snapshot).filter(|it| Some(*it) != own)?)
+            state.backups.lineage.trusted_until(city_of(snapshot).filter(|city| Some(*city) != own)?)
         };
-        if snapshots.iter().all(|it| limit(it).is_none()) {
+        if snapshots.iter().all(|snapshot| limit(snapshot).is_none()) {
             return Ok(snapshots);
         }
         let history = self.backups.history(&self.target.record()?.access)?;
         let Some(history) = history else { return Ok(snapshots) };
         let files = history.list(open.repository.name(), FileKind::Snapshot);
         let files: Vec<_> = files.try_collect().await?;
-        let arrivals: BTreeMap<Digest, Timestamp> = files.iter().map(|it| (it.name, it.stored_at)).collect();
-        snapshots
-            .retain(|it| limit(it).is_none_or(|until| arrivals.get(&it.id).is_some_and(|at| *at <= until)));
+        let arrivals: BTreeMap<Digest, Timestamp> =
+            files.iter().map(|file| (file.name, file.stored_at)).collect();
+        snapshots.retain(|snapshot| {
+            limit(snapshot).is_none_or(|until| arrivals.get(&snapshot.id).is_some_and(|at| *at <= until))
+        });
         Ok(snapshots)
     }
 
     /// Records the snapshots that could not be added to the catalog, so that a recovery warns before it falls
     /// back to an older backup.
     pub(super) async fn report_skipped(&self, skipped: &[Snapshot]) -> Result<()> {
-        let services = self.key.project.map(|it| self.backups.state().backup_services(it));
+        let services = self.key.project.map(|project| self.backups.state().backup_services(project));
         for service in services.unwrap_or_default() {
             let id = service.subject.id();
-            let newest =
-                skipped.iter().filter(|it| it.tag("id") == Some(id.as_str())).map(|it| it.time).max();
+            let newest = skipped
+                .iter()
+                .filter(|snapshot| snapshot.tag("id") == Some(id.as_str()))
+                .map(|snapshot| snapshot.time)
+                .max();
             if let Some(at) = newest {
                 self.report(RepositoryReport::Skipped { item: service.subject, at }).await?;
             }
@@ -284,7 +289,11 @@ impl Backups {
         state: &State,
         key: &RepositoryKey,
     ) -> Result<BTreeMap<Option<KeyDirectory>, String>> {
-        let sealed = state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref());
+        let sealed = state
+            .backups
+            .repositories
+            .get(key)
+            .and_then(|repository| repository.status.sealed_password.as_ref());
         let Some(sealed) = sealed else { return Ok(BTreeMap::new()) };
         let text =
             String::from_utf8(secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?)?;

@@ -79,7 +79,7 @@ pub async fn read(
     let scratch = daemon.config.data_dir.join(SCRATCH);
     let temporary = scratch::reset(&scratch).await?;
     let workspace = Workspace::open(temporary.path(), temporary.path())?;
-    let mut as_of = request.as_of.map(|it| it.0);
+    let mut as_of = request.as_of.map(|time| time.0);
     let (location, credentials) = match &request.address {
         Some(address) => locate(address).await?,
         None => {
@@ -114,9 +114,9 @@ pub async fn read(
     let (repository, listing) = search.open_city(&target).await.map_err(dated)?;
     let (mut state, backup, snapshot) = search.newest_state(&repository, listing).await?;
     let identity = target.id().to_string();
-    let known = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity);
+    let known = state.backups.targets.iter().find(|(_, target)| target.access.identity == identity);
     let (name, mut access) = known
-        .map(|(name, it)| (name.clone(), it.access.clone()))
+        .map(|(name, target)| (name.clone(), target.access.clone()))
         .context("the repositories `city` and `recovery` belong to different targets")?;
     search.warnings.extend(state.old_key_hold(&name).map(|_| STOPPED.to_owned()));
     if request.address.is_some() {
@@ -126,7 +126,7 @@ pub async fn read(
             secrets::seal(&custody.keyring(), key_of(None), &serde_json::to_vec(&credentials)?)?;
         search.relocate(&mut access, location);
     }
-    state.expect_recovery(&name, access, request.to.map(|it| it.0).into_iter().chain(as_of).min())?;
+    state.expect_recovery(&name, access, request.to.map(|time| time.0).into_iter().chain(as_of).min())?;
     if let Some(until) = as_of {
         state.distrust_backups_after(until);
     }
@@ -252,9 +252,9 @@ impl Search<'_> {
         self.warnings.extend(
             unreadable.map(|why| format!("a backup of the state, perhaps the newest, is damaged: {why}")),
         );
-        snapshots.retain(|it| city_of(it).is_some());
+        snapshots.retain(|snapshot| city_of(snapshot).is_some());
         let oldest = snapshots.first().context("the target has no readable backup of the city's state")?.time;
-        snapshots.retain(|it| self.to.is_none_or(|to| it.time <= to.0));
+        snapshots.retain(|snapshot| self.to.is_none_or(|to| snapshot.time <= to.0));
         if snapshots.is_empty() {
             let is_replacement = repository.name().directory().is_some();
             let remedy = if is_replacement {
@@ -292,7 +292,7 @@ impl Search<'_> {
                 return Ok((state, backup, snapshot.id));
             }
         }
-        let damage = self.warnings.first().map(|it| format!("; {it}")).unwrap_or_default();
+        let damage = self.warnings.first().map(|warning| format!("; {warning}")).unwrap_or_default();
         bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
     }
 

@@ -27,7 +27,7 @@ impl Job {
     pub(super) async fn back_up(&self) -> Result<()> {
         self.claim().await?;
         let due = self.backups.state().backups_due_in(&self.key, self.backups.now());
-        let items: Vec<_> = due.into_iter().map(|it| (it.item, Some(it.ticket))).collect();
+        let items: Vec<_> = due.into_iter().map(|due| (due.item, Some(due.ticket))).collect();
         self.save_items(items).await
     }
 
@@ -52,10 +52,10 @@ impl Job {
                 items.push((item, None));
             }
         }
-        if run.as_ref().is_some_and(|it| it.started.elapsed() >= SHIPMENT_INTERVAL) {
+        if run.as_ref().is_some_and(|run| run.started.elapsed() >= SHIPMENT_INTERVAL) {
             let due = state.backups_due_in(&self.key, now).into_iter();
-            let stopped = due.filter(|it| is_database(it.item) && !shipped.contains(&it.item));
-            items.extend(stopped.map(|it| (it.item, Some(it.ticket))));
+            let stopped = due.filter(|due| is_database(due.item) && !shipped.contains(&due.item));
+            items.extend(stopped.map(|due| (due.item, Some(due.ticket))));
         }
         items.retain(|it| run.as_ref().is_none_or(|run| run.item != it.0));
         items
@@ -72,7 +72,9 @@ impl Job {
         let is_initialized = self.key.project.is_none() && directory.is_none();
         let repository = state.backups.repositories.get(&self.key);
         if !is_initialized
-            && repository.is_some_and(|it| !it.has_backups_in(directory) && it.status.worker.is_some())
+            && repository.is_some_and(|repository| {
+                !repository.has_backups_in(directory) && repository.status.worker.is_some()
+            })
         {
             sleep(LEASE + LEASE_MARGIN).await;
         }
@@ -93,7 +95,7 @@ impl Job {
             if stalled.is_none() && !matches!(cause, None | Some(Error::Source { .. } | Error::Busy(_))) {
                 self.target.probe(Duration::ZERO).await?;
             }
-            stalled = cause.filter(|it| matches!(it, Error::Unreachable(_)));
+            stalled = cause.filter(|cause| matches!(cause, Error::Unreachable(_)));
             // If this node has lost its permission to run the job, record no failure, so that the items stay
             // due for a node that can reach the target.
             if !self.is_permitted() {
@@ -137,19 +139,21 @@ impl Saver<'_> {
     /// The item's intact backups, the oldest first, without those that a wrong clock has put into the future.
     pub(super) fn earlier<'s>(&self, state: &'s State) -> Vec<&'s CatalogEntry> {
         let mut entries =
-            state.backup_history(&self.job.key).map(|it| it.intact(self.item)).unwrap_or_default();
-        entries.retain(|it| it.backup.at.since_ms(self.job.backups.now()) <= MINUTE_MS);
+            state.backup_history(&self.job.key).map(|history| history.intact(self.item)).unwrap_or_default();
+        entries.retain(|entry| entry.backup.at.since_ms(self.job.backups.now()) <= MINUTE_MS);
         entries
     }
 
     /// Chooses restic's parent snapshot, whose unchanged files are not read again. That is the newest
     /// snapshot with the same key; for a database, preferably one based on the same full backup.
     pub(super) fn parent(&self, about: &About) -> Option<Digest> {
-        let (state, start) = (self.job.backups.state(), about.backup.chain.as_ref().map(|it| it.started_at));
+        let (state, start) =
+            (self.job.backups.state(), about.backup.chain.as_ref().map(|chain| chain.started_at));
         let earlier =
             self.earlier(&state).into_iter().filter(|entry| entry.directory == self.job.target.directory);
-        let parent = earlier.max_by_key(|it| it.backup.chain.as_ref().map(|it| it.started_at) == start);
-        parent.filter(|_| self.ticket.is_none_or(|it| !it.rereads)).map(|it| it.snapshot)
+        let parent =
+            earlier.max_by_key(|entry| entry.backup.chain.as_ref().map(|chain| chain.started_at) == start);
+        parent.filter(|_| self.ticket.is_none_or(|ticket| !ticket.rereads)).map(|entry| entry.snapshot)
     }
 
     /// Builds a file tree with the backup's description and the item's settings.

@@ -92,7 +92,7 @@ impl BackupService {
     /// Removes restic's cache of the projects whose last repository was removed since the last
     /// reconciliation. The cache is encrypted, so a failure only wastes space.
     async fn remove_caches(&self, state: &State) {
-        let before: Vec<ProjectId> = self.tables.repositories.keys().filter_map(|it| it.project).collect();
+        let before: Vec<ProjectId> = self.tables.repositories.keys().filter_map(|key| key.project).collect();
         for project in before {
             let is_used = state.backups.of_project(project).next().is_some();
             if !is_used {
@@ -109,7 +109,7 @@ impl BackupService {
             has_lease
                 && !worker.monitor.is_finished()
                 && worker.target.has_current_key(state)
-                && targets.get(name).is_some_and(|it| worker.target.is_for(it))
+                && targets.get(name).is_some_and(|target| worker.target.is_for(target))
         });
         self.workers.values_mut().for_each(|worker| worker.reap(state, now));
         if is_caught_up(&self.fresh) {
@@ -119,8 +119,8 @@ impl BackupService {
             }
         }
         for (name, worker) in &self.workers {
-            let mut failures = worker.records.values().filter_map(|it| it.failure.as_ref());
-            if let Some(failure) = failures.find(|it| it.since.elapsed() >= FAILURE_SHOWN_AFTER) {
+            let mut failures = worker.records.values().filter_map(|record| record.failure.as_ref());
+            if let Some(failure) = failures.find(|failure| failure.since.elapsed() >= FAILURE_SHOWN_AFTER) {
                 bail!("target {name}: {}", failure.why);
             }
         }
@@ -144,7 +144,11 @@ impl Service for BackupService {
 
     async fn wait(&mut self) {
         sleep(ROUND_INTERVAL).await;
-        let idle = self.workers.values().filter(|it| it.running.is_empty() && it.planned.is_some()).count();
+        let idle = self
+            .workers
+            .values()
+            .filter(|worker| worker.running.is_empty() && worker.planned.is_some())
+            .count();
         if self.tables.targets.is_empty() {
             let _ = self.applied.changed().await;
         } else if idle == self.tables.targets.len() {
@@ -202,8 +206,9 @@ impl Worker {
         if let Err(error) = outcome {
             let why = format!("{error:#}");
             tracing::warn!(name = %self.target.name, work = ?id.1, %why, "work on a backup target failed, and is retried");
-            let since = before.as_ref().map_or_else(Instant::now, |it| it.since);
-            record.failure = Some(Failure { since, pause: JOB_RETRY.after(before.map(|it| it.pause)), why });
+            let since = before.as_ref().map_or_else(Instant::now, |failure| failure.since);
+            record.failure =
+                Some(Failure { since, pause: JOB_RETRY.after(before.map(|failure| failure.pause)), why });
             record.started = Some(Instant::now());
         } else if matches!(id.1, Work::Backups | Work::Index | Work::Repair) {
             self.make_due((id.0, Work::Expire));
@@ -222,14 +227,14 @@ impl Worker {
         self.planned = Some(Instant::now());
         if self.trigger != trigger(target) {
             self.trigger = trigger(target);
-            self.records.values_mut().for_each(|it| it.started = None);
+            self.records.values_mut().for_each(|record| record.started = None);
         }
         let mut due = self.due(state, now);
         for (id, record) in &mut self.records {
             record.failure.take_if(|_| !due.contains(id) && !self.running.contains_key(id));
         }
         due.retain(|id| !self.is_paused(*id, state));
-        due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|it| it.started)));
+        due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|record| record.started)));
         for id in admit(self.running.keys().copied().collect(), &due) {
             let (backups, started) = (self.target.backups.clone(), Instant::now());
             let job = Job { backups, target: self.target.clone(), key: self.key(id), work: id.1, started };
@@ -253,8 +258,8 @@ impl Worker {
     fn is_paused(&self, id: JobId, state: &State) -> bool {
         let Some(Record { started: Some(started), failure }) = self.records.get(&id) else { return false };
         let repository = state.backups.repositories.get(&self.key(id));
-        let awaits_prune =
-            repository.is_some_and(|it| !it.status.done_at.contains_key(&RepositoryTask::Prune));
+        let awaits_prune = repository
+            .is_some_and(|repository| !repository.status.done_at.contains_key(&RepositoryTask::Prune));
         match failure {
             Some(failure) => started.elapsed() < failure.pause,
             None if id.1 == Work::Forget && awaits_prune => false,

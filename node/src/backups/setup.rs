@@ -66,9 +66,11 @@ impl Backups {
 
     fn outcome_of(&self, test: &TargetTest) -> Shared<BoxFuture<'static, Outcome>> {
         let mut tests = lock(&self.tests.0);
-        tests.retain(|it| it.at.elapsed() < RESULT_RETAINED);
+        tests.retain(|test| test.at.elapsed() < RESULT_RETAINED);
         let key = (test.id, test.step, &test.location);
-        if let Some(known) = tests.iter().find(|it| (it.test.id, it.test.step, &it.test.location) == key) {
+        if let Some(known) =
+            tests.iter().find(|test| (test.test.id, test.test.step, &test.test.location) == key)
+        {
             return known.outcome.clone();
         }
         let work = execute(self.clone(), test.clone()).boxed();
@@ -98,7 +100,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     // If the location is a known target, perform any pending undelete before the test. The undelete may have
     // been waiting for these new credentials.
     let known = backups.state().backups.targets.clone();
-    let name = known.iter().find(|(_, it)| it.access.location == location).map(|it| it.0.clone());
+    let name = known.iter().find(|(_, target)| target.access.location == location).map(|it| it.0.clone());
     if let Some(name) = name {
         revive_identity(&backups, &name, &connection).await?;
     }
@@ -111,7 +113,12 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         }
     };
     let protection = protection(&connection.remote, folder, lock_s);
-    Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection, rotation })
+    Ok(TargetFindings {
+        location,
+        identity: target.map(|target| target.id().to_string()),
+        protection,
+        rotation,
+    })
 }
 
 /// Finds the key rotation from which the repository passwords at a location were derived. Returns the newest
@@ -138,7 +145,12 @@ async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> 
 /// Returns the key rotation that the state records for a target's passwords, or `None` if the city does not have this target.
 fn known_rotation(backups: &Backups, target: &Target) -> Option<u64> {
     let (state, identity) = (backups.state(), target.id().to_string());
-    state.backups.targets.values().find(|it| it.access.identity == identity).map(|it| it.access.rotation)
+    state
+        .backups
+        .targets
+        .values()
+        .find(|target| target.access.identity == identity)
+        .map(|target| target.access.rotation)
 }
 
 /// Looks for an existing backup target at the location. Returns `None` if there is none.

@@ -97,13 +97,13 @@ pub(crate) async fn map_of(
         Some(parent) => repository.previous_map(id, parent).boxed().await,
         None => None,
     };
-    let previous = previous.map(|it| segment_map(&it)).unwrap_or_default();
+    let previous = previous.map(|map| segment_map(&map)).unwrap_or_default();
     let segments = frozen.segments(&previous).await;
     Ok(volume_map(&segments.with_context(|| format!("volume {id} cannot be read"))?))
 }
 
 async fn firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {
-    if backups.state().compute.vms.get(&vm).is_some_and(|it| it.control.stores != FirmwareStores::default()) {
+    if backups.state().compute.vms.get(&vm).is_some_and(|vm| vm.control.stores != FirmwareStores::default()) {
         sleep(FIRMWARE_DELAY).await;
     }
     let state = backups.state();
@@ -144,7 +144,7 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
             .storage
             .volumes
             .get(id)
-            .is_some_and(|it| it.is_lost() || it.fill.is_some() || it.reverting.is_some())
+            .is_some_and(|volume| volume.is_lost() || volume.fill.is_some() || volume.reverting.is_some())
         {
             bail!("a volume is lost or is being restored. See it: scpctl volume show {id}");
         }
@@ -197,8 +197,15 @@ fn had_no_head(before: &State, after: &State, ids: &[ResourceId]) -> bool {
 fn volume_map(map: &SegmentMap) -> VolumeMap {
     VolumeMap {
         size_bytes: map.size_bytes,
-        segments: map.iter().map(|it| Part { index: it.offset / SEGMENT_BYTES, digest: it.digest }).collect(),
-        regions: map.regions.iter().map(|it| Part { index: it.index, digest: it.digest }).collect(),
+        segments: map
+            .iter()
+            .map(|segment| Part { index: segment.offset / SEGMENT_BYTES, digest: segment.digest })
+            .collect(),
+        regions: map
+            .regions
+            .iter()
+            .map(|region| Part { index: region.index, digest: region.digest })
+            .collect(),
     }
 }
 

@@ -57,7 +57,8 @@ pub async fn look(member: &Member) -> LocalRecovery {
         |id: &NodeId| nodes.iter().any(|node| node.last_entry.is_some() && node.node == id.to_string());
     let lost =
         state.current_copies().filter(|(_, holders)| !holders.is_empty() && !holders.iter().any(answers));
-    let lost_data = lost.map(|(it, _)| format!("{} {}", it.key().kind.word(), it.name)).collect();
+    let lost_data =
+        lost.map(|(resource, _)| format!("{} {}", resource.key().kind.word(), resource.name)).collect();
     LocalRecovery { city, can_agree, nodes, lost_data }
 }
 

@@ -13,9 +13,9 @@ const SECTOR_BYTES: f64 = 512.0;
 pub(super) fn read(data_dir: &Path) -> Reading {
     let text = |name: &str| fs::read_to_string(Path::new("/proc").join(name)).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| Path::new(class).join(name).join("device").exists();
-    let space = rustix::fs::statvfs(data_dir).ok().map(|it| {
-        let bytes = |blocks: u64| blocks as f64 * it.f_frsize as f64;
-        (bytes(it.f_blocks.saturating_sub(it.f_bavail)), bytes(it.f_blocks))
+    let space = rustix::fs::statvfs(data_dir).ok().map(|stats| {
+        let bytes = |blocks: u64| blocks as f64 * stats.f_frsize as f64;
+        (bytes(stats.f_blocks.saturating_sub(stats.f_bavail)), bytes(stats.f_blocks))
     });
     let interfaces = text("net/dev");
     let pairs = [
@@ -36,7 +36,7 @@ fn numbers(text: &str) -> Vec<f64> {
 }
 
 fn sum(pairs: impl Iterator<Item = (f64, f64)>) -> Option<(f64, f64)> {
-    pairs.reduce(|sum, it| (sum.0 + it.0, sum.1 + it.1))
+    pairs.reduce(|sum, pair| (sum.0 + pair.0, sum.1 + pair.1))
 }
 
 /// Returns the CPUs' total busy seconds, and the number of CPUs. Guest time is not added, because

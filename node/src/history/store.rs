@@ -105,7 +105,7 @@ fn ring_bytes(range: HistoryRange) -> u64 {
 }
 
 fn offset(range: HistoryRange, step: u64) -> u64 {
-    let start: u64 = HistoryRange::ALL.into_iter().take_while(|it| *it != range).map(ring_bytes).sum();
+    let start: u64 = HistoryRange::ALL.into_iter().take_while(|other| *other != range).map(ring_bytes).sum();
     start + step % (range.steps() + SPARE_SLOTS) * SLOT_BYTES as u64
 }
 

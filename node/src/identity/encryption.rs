@@ -210,7 +210,8 @@ impl Dealing {
     }
 
     fn can_act(&self, state: &State) -> bool {
-        let is_unlocked = state.keys.dealing.as_ref().is_none_or(|it| self.peers.custody.is_unlocked(it));
+        let is_unlocked =
+            state.keys.dealing.as_ref().is_none_or(|dealing| self.peers.custody.is_unlocked(dealing));
         state.keys.recovery_key.is_some() && is_unlocked
     }
 }

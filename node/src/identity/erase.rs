@@ -38,7 +38,7 @@ fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     let (entries, mut places) = (children(data_dir)?, Vec::new());
     for (name, what) in FOLDERS {
         let has_prefix =
-            |path: &&PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name));
+            |path: &&PathBuf| path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(name));
         match name.ends_with('-') {
             true => places.extend(entries.iter().filter(has_prefix).map(|path| (path.clone(), what))),
             false => places.push((data_dir.join(name), what)),
@@ -83,7 +83,7 @@ pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
     // Report an unmounted disk too: its mount point is empty, but its contents are unknown.
     for disk in children(&data_dir.join("disks"))?
         .into_iter()
-        .filter(|it| it.is_dir() && !it.join("mount/copies").exists())
+        .filter(|child| child.is_dir() && !child.join("mount/copies").exists())
     {
         let path = std::path::absolute(disk.join("mount"))?.display().to_string();
         remnants.push(LocalRemnant { path, what: "an added disk that is missing".into() });

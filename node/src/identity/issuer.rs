@@ -43,7 +43,7 @@ impl Issuer {
     /// Returns the certificate subject of a member, with the names that the state has for it.
     fn subject(&self, node: NodeId) -> Result<Subject, Refusal> {
         let member =
-            self.published.state().nodes.get(&node).map(|it| Subject::of(it.public_key, &it.profile));
+            self.published.state().nodes.get(&node).map(|node| Subject::of(node.public_key, &node.profile));
         member.ok_or_else(|| Refusal::new(RefusalKind::Forbidden, format!("{node} is no member of the city")))
     }
 
@@ -61,7 +61,7 @@ impl Issuer {
     pub fn limited(&self, domains: &[String]) -> Result<String, String> {
         let state = self.published.state();
         let servers: Vec<Subject> =
-            state.nodes.values().map(|it| Subject::of(it.public_key, &it.profile)).collect();
+            state.nodes.values().map(|node| Subject::of(node.public_key, &node.profile)).collect();
         let authority = self.https_authority().map_err(|refusal| refusal.why)?;
         authority.limited(domains, &servers, self.clock.now()).map_err(|error| error.to_string())
     }
@@ -240,7 +240,11 @@ fn not_here(why: impl ToString) -> Refusal {
 /// The keys of the city's members, for the mesh. `None` until the state contains the city.
 pub fn members(state: &State) -> Option<Arc<scp_mesh::Members>> {
     let city = state.city.as_ref()?;
-    let former = city.former_authorities.iter().take(City::CROSS_CERTIFICATES_MAX).map(|it| &*it.certificate);
+    let former = city
+        .former_authorities
+        .iter()
+        .take(City::CROSS_CERTIFICATES_MAX)
+        .map(|authority| &*authority.certificate);
     let members: scp_mesh::Members = state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect();
     // Record the state's time, because a node that is not listed may simply have joined later.
     Some(Arc::new(

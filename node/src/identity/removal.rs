@@ -131,10 +131,11 @@ pub(crate) async fn check_backups(
     let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
     for database in all {
         let (id, content) = (database.id, CopyContent::Holding(Holding::Backup(database.id)));
-        let holds = state.storage.databases.get(&id).is_some_and(|it| it.backup.holders.contains(&node))
-            || state
-                .outside_copies()
-                .any(|(_, it)| it.content == content && it.place.server().is_some_and(|at| at.0 == node));
+        let holds =
+            state.storage.databases.get(&id).is_some_and(|database| database.backup.holders.contains(&node))
+                || state.outside_copies().any(|(_, copy)| {
+                    copy.content == content && copy.place.server().is_some_and(|at| at.0 == node)
+                });
         let Some(spec) = Database::of(&database.spec).filter(|_| holds) else { continue };
         let count = match databases {
             Some(databases) => databases.backups_only_on(node, id, spec).await.ok(),
@@ -176,8 +177,9 @@ fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opti
     if !up.contains(&node) || stays * 2 > voters.len() {
         return None;
     }
-    let name =
-        |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |it| it.profile.name.to_string());
+    let name = |id: &NodeId| {
+        state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string())
+    };
     let down: Vec<String> = down.iter().map(name).collect();
     let remedy = if down.is_empty() {
         "wait until other voters are chosen, or drain it first".to_owned()

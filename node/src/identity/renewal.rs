@@ -112,7 +112,10 @@ impl Service for NodeCertificates {
         let (published, seen) = (&self.renewal.proposer.published, &self.seen);
         let mut applied = published.applied();
         let authority = |state: &State| {
-            state.city.as_ref().map(|city| city.former_authorities.first().map(|it| it.replaced_at))
+            state
+                .city
+                .as_ref()
+                .map(|city| city.former_authorities.first().map(|authority| authority.replaced_at))
         };
         let is_same =
             |state: &State| state.nodes.len() == seen.nodes.len() && authority(state) == authority(seen);

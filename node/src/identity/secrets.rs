@@ -121,7 +121,7 @@ fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyNam
         }
         _ => return None,
     };
-    Some((holder, key, secrets.into_iter().filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect()))
+    Some((holder, key, secrets.into_iter().filter(|secret| !secret.is_empty()).map(<[u8]>::to_vec).collect()))
 }
 
 fn replace_in(command: &mut Command, replace: &mut secret::Replace<'_>) {
@@ -148,7 +148,7 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
         return Ok(None);
     }
     let keyring = custody.keyring();
-    if new.iter().any(|it| secret::is_sealed(it) && open(&state, &keyring, key, it).is_err()) {
+    if new.iter().any(|value| secret::is_sealed(value) && open(&state, &keyring, key, value).is_err()) {
         return Err(ClusterError::refused(format!(
             "a value cannot begin with {PREFIX}, which marks encrypted ones"
         )));
@@ -162,11 +162,12 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
         return Err(ClusterError::refused("a variable or password cannot contain a NUL character".into()));
     }
     Box::pin(await_project_key(proposer, custody, key.project)).await;
-    let plain = stored.iter().filter_map(|it| Some((open(&state, &keyring, key, it).ok()?, it.to_vec())));
+    let plain =
+        stored.iter().filter_map(|value| Some((open(&state, &keyring, key, value).ok()?, value.to_vec())));
     // Map each plaintext to its existing ciphertext. Insert in reverse, so that the record's current
     // ciphertexts, which come first in `stored`, take precedence.
     let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
-    for value in new.into_iter().filter(|it| secret::is_clear(it)) {
+    for value in new.into_iter().filter(|value| secret::is_clear(value)) {
         if let std::collections::btree_map::Entry::Vacant(place) = forms.entry(value) {
             let sealed = seal(&keyring, key, place.key()).map_err(Unreadable::from)?;
             place.insert(sealed.into_bytes());
@@ -256,7 +257,7 @@ fn has_sealed(op: &Op) -> bool {
             matches!(&**op, MigrationOp::Receive { order, .. } if secret::is_sealed(&order.seed.user_data))
         }
         Op::EnsureInstance(order) => {
-            let passwords = order.databases.values().map(|it| &it.password);
+            let passwords = order.databases.values().map(|binding| &binding.password);
             order.env.values().chain(passwords).any(|value| value.contains(PREFIX))
         }
         _ => false,

@@ -81,7 +81,7 @@ impl Service for Wrapping {
         let kinds = [Kind::BackupSchedule, Kind::Database, Kind::Volume];
         let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
         let changes: Vec<ChangeResource> =
-            resources.filter_map(|it| change(&state, &self.keys, it)).collect();
+            resources.filter_map(|resource| change(&state, &self.keys, resource)).collect();
         let mut refused = None;
         for change in changes {
             let answer =

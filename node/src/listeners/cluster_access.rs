@@ -97,7 +97,9 @@ impl ClusterAccess {
     /// server cannot enable encryption automatically, because the administrator may never have seen the recovery code.
     fn awaits_encryption(&self, command: &Command) -> bool {
         match command {
-            Command::Amend(amend) => amend.command.as_ref().is_some_and(|it| self.awaits_encryption(it)),
+            Command::Amend(amend) => {
+                amend.command.as_ref().is_some_and(|command| self.awaits_encryption(command))
+            }
             // Refuse join tokens too: other servers would not know that encryption is still required.
             Command::CreateJoinToken(_)
             | Command::CreateResource(_)
@@ -173,10 +175,9 @@ impl Consensus for ClusterAccess {
     async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
         // Propose the commands one by one if any needs the checks in `propose`: a node's removal, which
         // consults other nodes first, or a command that is refused until encryption is enabled.
-        if proposals
-            .iter()
-            .any(|it| matches!(it.command, Command::RemoveNode(_)) || self.awaits_encryption(&it.command))
-        {
+        if proposals.iter().any(|proposal| {
+            matches!(proposal.command, Command::RemoveNode(_)) || self.awaits_encryption(&proposal.command)
+        }) {
             return join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await;
         }
         self.proposer.propose_many(&proposals).await

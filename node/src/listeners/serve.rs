@@ -57,8 +57,9 @@ impl Certificate {
 
     fn of_console(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let state = self.published.state();
-        let (_, certificate) =
-            state.console_certificate().filter(|(_, it)| it.host == host.trim_end_matches('.'))?;
+        let (_, certificate) = state
+            .console_certificate()
+            .filter(|(_, certificate)| certificate.host == host.trim_end_matches('.'))?;
         let issued = certificate.issued.as_ref()?;
         if let Some(parsed) = self.console.load_full().filter(|parsed| parsed.0 == issued.chain) {
             return Some(parsed.1.clone());

@@ -47,7 +47,7 @@ pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), 
         Ok(outcome) => outcome.map_err(|error| format!("{error:#}")),
         Err(_) => Err(format!("no response within {} s", TEST_TIMEOUT.as_secs())),
     };
-    (outbound::proxy_for(&url).map(|it| it.url), outcome)
+    (outbound::proxy_for(&url).map(|proxy| proxy.url), outcome)
 }
 
 async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {

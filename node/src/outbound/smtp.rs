@@ -116,7 +116,7 @@ impl Session {
             self.command("RSET").await?;
         }
         let mut start = format!("MAIL FROM:<{}>", self.relay.sender);
-        let is_international = !start.is_ascii() || recipients.iter().any(|it| !it.is_ascii());
+        let is_international = !start.is_ascii() || recipients.iter().any(|recipient| !recipient.is_ascii());
         if is_international && self.connection.server_info().supports_feature(Extension::SmtpUtfEight) {
             start += " SMTPUTF8";
         }
@@ -144,7 +144,9 @@ impl Session {
         if !accepted.is_empty() {
             match self.transfer(message).await? {
                 None => self.needs_reset = false,
-                Some(refusal) => refused.extend(accepted.into_iter().map(|it| (it, refusal.clone()))),
+                Some(refusal) => {
+                    refused.extend(accepted.into_iter().map(|recipient| (recipient, refusal.clone())))
+                }
             }
         }
         Ok(refused)
@@ -277,15 +279,18 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
         length += line.len();
     }
     let is = |header: &[u8], name: &str| {
-        header.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+        header.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let original =
-        headers.iter().find(|it| is(it, "from:")).map(|it| it["from:".len()..].to_vec()).unwrap_or_default();
-    headers.retain(|it| !is(it, "from:") && !is(it, "sender:"));
+    let original = headers
+        .iter()
+        .find(|header| is(header, "from:"))
+        .map(|header| header["from:".len()..].to_vec())
+        .unwrap_or_default();
+    headers.retain(|header| !is(header, "from:") && !is(header, "sender:"));
     let name = original.iter().rposition(|byte| *byte == b'<').map(|end| &original[..end]);
-    let name = name.filter(|it| !it.contains(&b'@')).unwrap_or(b" ".as_slice());
+    let name = name.filter(|header| !header.contains(&b'@')).unwrap_or(b" ".as_slice());
     headers.push([b"From:".as_slice(), name, format!("<{sender}>\r\n").as_bytes()].concat());
-    if original.contains(&b'@') && !headers.iter().any(|it| is(it, "reply-to:")) {
+    if original.contains(&b'@') && !headers.iter().any(|header| is(header, "reply-to:")) {
         headers.push([b"Reply-To:".as_slice(), original.as_slice()].concat());
     }
     [headers.concat().as_slice(), &message[length..]].concat()

@@ -102,14 +102,15 @@ impl Contacts {
                 .services
                 .health()
                 .into_iter()
-                .filter(|it| {
-                    it.keeps_failing() || (it.name == scp_cluster::audit::CHECK_SERVICE && it.error.is_some())
+                .filter(|service| {
+                    service.keeps_failing()
+                        || (service.name == scp_cluster::audit::CHECK_SERVICE && service.error.is_some())
                 })
                 .collect(),
             keys: self
                 .custody
                 .as_ref()
-                .map(|it| encryption::standing(&self.proposer, it))
+                .map(|custody| encryption::standing(&self.proposer, custody))
                 .unwrap_or_default(),
         }
     }

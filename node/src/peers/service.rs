@@ -261,61 +261,72 @@ impl Parts {
         let (raft, state) = (&proposer.raft, || proposer.published.state());
         let apps = || self.engines.apps.as_ref().ok_or_else(|| not_found("this server has no mail queue"));
         let reply = match request {
-            PeerRequest::Propose(it) => it.reply(&propose_here(raft, it.entry.clone()).await),
-            PeerRequest::ProposeMany(it) => it.reply(&propose_many_here(raft, it.entries.clone()).await),
-            PeerRequest::GetCityKey(it) => it.reply(&self.issuer.city_key_for(from, raft)?),
-            PeerRequest::StoreCityKey(it) => it.reply(&self.issuer.store_next_key(from, &it, raft)?),
-            PeerRequest::HoldsCityKey(it) => it.reply(&self.issuer.has_key()),
-            PeerRequest::Admit(it) => {
-                let stranger = Stranger { public_key: it.public_key, address: it.address };
-                it.reply(&self.admitter.admit(stranger, (*it.request).clone()).await)
+            PeerRequest::Propose(request) => request.reply(&propose_here(raft, request.entry.clone()).await),
+            PeerRequest::ProposeMany(request) => {
+                request.reply(&propose_many_here(raft, request.entries.clone()).await)
             }
-            PeerRequest::WhoElse(it) => {
-                it.reply(&self.second_servers.who_else(&state(), &self.listens, from, it.address).await)
+            PeerRequest::GetCityKey(request) => request.reply(&self.issuer.city_key_for(from, raft)?),
+            PeerRequest::StoreCityKey(request) => {
+                request.reply(&self.issuer.store_next_key(from, &request, raft)?)
             }
-            PeerRequest::GetLastEntry(it) => it.reply(&raft.last_entry()),
-            PeerRequest::CertifyHttps(it) => it.reply(&self.issuer.certify_https(from, &it.public_half)?),
-            PeerRequest::CertifyDatabase(it) => {
-                it.reply(&self.issuer.certify_database(from, it.database, &it.public_half)?)
+            PeerRequest::HoldsCityKey(request) => request.reply(&self.issuer.has_key()),
+            PeerRequest::Admit(request) => {
+                let stranger = Stranger { public_key: request.public_key, address: request.address };
+                request.reply(&self.admitter.admit(stranger, (*request.request).clone()).await)
             }
-            PeerRequest::CertifyRouter(it) => {
-                it.reply(&self.issuer.certify_router(from, &it.name, &it.public_half)?)
+            PeerRequest::WhoElse(request) => request
+                .reply(&self.second_servers.who_else(&state(), &self.listens, from, request.address).await),
+            PeerRequest::GetLastEntry(request) => request.reply(&raft.last_entry()),
+            PeerRequest::CertifyHttps(request) => {
+                request.reply(&self.issuer.certify_https(from, &request.public_half)?)
             }
-            PeerRequest::StoreShare(it) => {
-                it.reply(&encryption::store(self.custody()?.clone(), it.share.clone()).await?)
+            PeerRequest::CertifyDatabase(request) => {
+                request.reply(&self.issuer.certify_database(from, request.database, &request.public_half)?)
             }
-            PeerRequest::GetKeyPart(it) => {
-                it.reply(&encryption::part_for(proposer, self.custody()?, from, it.check).await)
+            PeerRequest::CertifyRouter(request) => {
+                request.reply(&self.issuer.certify_router(from, &request.name, &request.public_half)?)
             }
-            PeerRequest::SyncShare(it) => {
-                it.reply(&volume_capture::sync_here(&self.engines, it.volume).await)
+            PeerRequest::StoreShare(request) => {
+                request.reply(&encryption::store(self.custody()?.clone(), request.share.clone()).await?)
             }
-            PeerRequest::TakeSnapshot(it) => it.reply(&snapshots::answer(proposer, &self.engines, &it).await),
-            PeerRequest::GetShutdownStage(it) => it.reply(&self.power.stage().borrow()),
-            PeerRequest::StoreMail(it) => it.reply(&apps()?.store_mail(from, &it).await.map_err(failed)?),
-            PeerRequest::RetainMail(it) => it.reply(&apps()?.retain_mail(from, &it).await.map_err(failed)?),
-            PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
-            PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
-            PeerRequest::GetStanding(it) => {
+            PeerRequest::GetKeyPart(request) => {
+                request.reply(&encryption::part_for(proposer, self.custody()?, from, request.check).await)
+            }
+            PeerRequest::SyncShare(request) => {
+                request.reply(&volume_capture::sync_here(&self.engines, request.volume).await)
+            }
+            PeerRequest::TakeSnapshot(request) => {
+                request.reply(&snapshots::answer(proposer, &self.engines, &request).await)
+            }
+            PeerRequest::GetShutdownStage(request) => request.reply(&self.power.stage().borrow()),
+            PeerRequest::StoreMail(request) => {
+                request.reply(&apps()?.store_mail(from, &request).await.map_err(failed)?)
+            }
+            PeerRequest::RetainMail(request) => {
+                request.reply(&apps()?.retain_mail(from, &request).await.map_err(failed)?)
+            }
+            PeerRequest::GetClock(request) => request.reply(&proposer.clock.own()),
+            PeerRequest::GetWhereabouts(request) => request.reply(&(self.whereabouts)()),
+            PeerRequest::GetStanding(request) => {
                 let mut own = self.contacts.own();
                 // Omit the fields that release 0.2 cannot decode.
                 if state().level < Level::THIRD {
                     own.cut_links.clear();
                     own.failing_services.clear();
                 }
-                it.reply(&own)
+                request.reply(&own)
             }
-            PeerRequest::AnnounceRestart(it) => {
+            PeerRequest::AnnounceRestart(request) => {
                 self.server_checks.announce(from, proposer.clock.now());
-                it.reply(&())
+                request.reply(&())
             }
-            PeerRequest::GetAuditPage(it) => {
-                it.reply(&audit::page(self.audit.clone(), it.gap).await.map_err(failed)?)
+            PeerRequest::GetAuditPage(request) => {
+                request.reply(&audit::page(self.audit.clone(), request.gap).await.map_err(failed)?)
             }
-            PeerRequest::LookAtFolder(it) => it.reply(&folders::look_here(&it.folder).await),
-            PeerRequest::PrepareFolder(it) => it.reply(&folders::prepare_here(&it).await),
-            PeerRequest::ListBackups(it) => {
-                it.reply(&folders::list_here(&state(), &self.keyring(), it.schedule).await?)
+            PeerRequest::LookAtFolder(request) => request.reply(&folders::look_here(&request.folder).await),
+            PeerRequest::PrepareFolder(request) => request.reply(&folders::prepare_here(&request).await),
+            PeerRequest::ListBackups(request) => {
+                request.reply(&folders::list_here(&state(), &self.keyring(), request.schedule).await?)
             }
         };
         reply.map_err(|error| wire::unreadable(&error))
@@ -325,7 +336,7 @@ impl Parts {
         let proposer = &self.admitter.proposer;
         audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
             .await
-            .inspect(|_| self.audit.iter().for_each(|it| it.gaps().acknowledge()))
+            .inspect(|_| self.audit.iter().for_each(|audit| audit.gaps().acknowledge()))
             .map_err(failed)
     }
 
@@ -346,8 +357,8 @@ impl Parts {
         apps.mail_queue().await.map_err(failed)
     }
 
-    async fn restore_obstacle(&self, it: &scp_cluster::requests::CheckRestore) -> Option<String> {
-        self.engines.databases.as_ref()?.restore_obstacle(it.of, it.period, it.to).await
+    async fn restore_obstacle(&self, request: &scp_cluster::requests::CheckRestore) -> Option<String> {
+        self.engines.databases.as_ref()?.restore_obstacle(request.of, request.period, request.to).await
     }
 
     async fn stats_of(&self, vm: VmId) -> Result<VmStats, Refusal> {
@@ -368,70 +379,95 @@ impl Parts {
         let (proposer, engines) = (&self.admitter.proposer, &self.engines);
         let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));
         let reply = match request {
-            NodeRequest::GetConsoleLog(it) => {
-                let log = engines.hypervisor.console_log(it.vm, it.bytes_max).await;
-                it.reply(&log.map_err(|error| refuse_console(&error))?.to_vec())
+            NodeRequest::GetConsoleLog(request) => {
+                let log = engines.hypervisor.console_log(request.vm, request.bytes_max).await;
+                request.reply(&log.map_err(|error| refuse_console(&error))?.to_vec())
             }
-            NodeRequest::GetVmStats(it) => it.reply(&self.stats_of(it.vm).await?),
-            NodeRequest::GetDatabaseLog(it) => {
-                it.reply(&self.databases()?.log(it.database, it.bytes_max).map_err(not_found)?)
+            NodeRequest::GetVmStats(request) => request.reply(&self.stats_of(request.vm).await?),
+            NodeRequest::GetDatabaseLog(request) => {
+                request.reply(&self.databases()?.log(request.database, request.bytes_max).map_err(not_found)?)
             }
-            NodeRequest::GetDatabaseActivity(it) => {
-                it.reply(&self.databases()?.activity(it.database).await.map_err(not_found)?)
+            NodeRequest::GetDatabaseActivity(request) => {
+                request.reply(&self.databases()?.activity(request.database).await.map_err(not_found)?)
             }
-            NodeRequest::CheckRestore(it) => it.reply(&self.restore_obstacle(&it).await),
-            NodeRequest::GetAppServices(it) => it.reply(&self.app_services(it.key)),
-            NodeRequest::GetAppLog(it) => it.reply(&self.app_log(&it).await),
-            NodeRequest::GetMailQueue(it) => it.reply(&self.mail_queue().await?),
-            NodeRequest::TestOutbound(it) => it.reply(&crate::outbound::test(&it).await),
-            NodeRequest::GetBackendHealth(it) => it.reply(&match &engines.apps {
-                Some(apps) => apps.backend_health(&it.pool, &it.backend).await,
+            NodeRequest::CheckRestore(request) => request.reply(&self.restore_obstacle(&request).await),
+            NodeRequest::GetAppServices(request) => request.reply(&self.app_services(request.key)),
+            NodeRequest::GetAppLog(request) => request.reply(&self.app_log(&request).await),
+            NodeRequest::GetMailQueue(request) => request.reply(&self.mail_queue().await?),
+            NodeRequest::TestOutbound(request) => request.reply(&crate::outbound::test(&request).await),
+            NodeRequest::GetBackendHealth(request) => request.reply(&match &engines.apps {
+                Some(apps) => apps.backend_health(&request.pool, &request.backend).await,
                 None => None,
             }),
-            NodeRequest::GetHistory(it) => it.reply(&match &engines.history {
-                Some(history) => history.rows(it.clone()).await,
+            NodeRequest::GetHistory(request) => request.reply(&match &engines.history {
+                Some(history) => history.rows(request.clone()).await,
                 None => Vec::new(),
             }),
-            NodeRequest::GetReadings(it) => {
-                it.reply(&engines.history.as_ref().map(|history| history.readings()).unwrap_or_default())
+            NodeRequest::GetReadings(request) => {
+                request.reply(&engines.history.as_ref().map(|history| history.readings()).unwrap_or_default())
             }
-            NodeRequest::InspectCertificate(it) => {
-                it.reply(&crate::workloads::apps::inspect_certificate(&it.chain, &it.key))
+            NodeRequest::InspectCertificate(request) => {
+                request.reply(&crate::workloads::apps::inspect_certificate(&request.chain, &request.key))
             }
-            NodeRequest::RunProbes(it) => it.reply(&self.run_probes(&it).await),
-            NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
-            NodeRequest::PrepareAuthority(it) => {
-                it.reply(&crate::identity::succession::prepare(proposer, &self.issuer, it.stolen).await)
+            NodeRequest::RunProbes(request) => request.reply(&self.run_probes(&request).await),
+            NodeRequest::GetKeyStanding(request) => {
+                request.reply(&encryption::standing(proposer, self.custody()?))
             }
-            NodeRequest::GetAuthorityInUse(it) => it.reply(&self.issuer.authority_in_use()),
-            NodeRequest::LimitAuthority(it) => it.reply(&self.issuer.limited(&it.domains)),
-            NodeRequest::UseHostedVault(it) => {
-                it.reply(&self.vaults()?.use_hosted(it.city.clone(), it.request.clone()).await)
+            NodeRequest::PrepareAuthority(request) => request
+                .reply(&crate::identity::succession::prepare(proposer, &self.issuer, request.stolen).await),
+            NodeRequest::GetAuthorityInUse(request) => request.reply(&self.issuer.authority_in_use()),
+            NodeRequest::LimitAuthority(request) => request.reply(&self.issuer.limited(&request.domains)),
+            NodeRequest::UseHostedVault(request) => {
+                request.reply(&self.vaults()?.use_hosted(request.city.clone(), request.request.clone()).await)
             }
-            NodeRequest::AskPartnerVault(it) => it.reply(
-                &self.vaults()?.ask(&it.partner, &it.request).await.map_err(|error| error.to_string()),
+            NodeRequest::AskPartnerVault(request) => request.reply(
+                &self
+                    .vaults()?
+                    .ask(&request.partner, &request.request)
+                    .await
+                    .map_err(|error| error.to_string()),
             ),
-            NodeRequest::TestBackupTarget(it) => it.reply(&self.backups()?.test(&it.test).await),
-            NodeRequest::GetBackupPassword(it) => it.reply(&self.backup_password(&it.target).await?),
-            NodeRequest::GetBackupProgress(it) => it.reply(&self.backups()?.progress(&it.target)),
-            NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
-            NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),
-            NodeRequest::RebootOnce(it) => it.reply(&reboot::once(proposer, &it.boot_id, it.vms).await),
-            NodeRequest::UpgradePackages(it) => it.reply(&crate::workloads::upgrade::step(&it).await),
-            NodeRequest::ShutDown(it) => it.reply(&self.power.start_with_city(it.within_ms).await),
-            NodeRequest::GetOldestAuditTime(it) => it.reply(&self.audit.as_ref().and_then(|it| it.oldest())),
-            NodeRequest::CheckAudit(it) => it.reply(&self.check_audit().await?),
-            NodeRequest::ListDevices(it) => it.reply(&disks::devices(engines.volumes.as_ref()).await),
-            NodeRequest::AttachDisk(it) => {
-                it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)
+            NodeRequest::TestBackupTarget(request) => {
+                request.reply(&self.backups()?.test(&request.test).await)
             }
-            NodeRequest::GetChapPassword(it) => it.reply(&self.chap_password(it.export)?),
-            NodeRequest::ListShareClients(it) => it.reply(&share_clients::list(proposer, it.share).await),
-            NodeRequest::ZeroDamagedBlocks(it) => it.reply(&zero(volumes()?, it.volume).await),
-            NodeRequest::CompareReplicas(it) => it.reply(&compare(volumes()?, proposer, &it).await),
-            NodeRequest::FormatDisk(it) => {
-                it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)
+            NodeRequest::GetBackupPassword(request) => {
+                request.reply(&self.backup_password(&request.target).await?)
             }
+            NodeRequest::GetBackupProgress(request) => {
+                request.reply(&self.backups()?.progress(&request.target))
+            }
+            NodeRequest::Reboot(request) => request.reply(&reboot::reboot(proposer, request.vms).await),
+            NodeRequest::GetBootId(request) => request.reply(&reboot::boot_id()),
+            NodeRequest::RebootOnce(request) => {
+                request.reply(&reboot::once(proposer, &request.boot_id, request.vms).await)
+            }
+            NodeRequest::UpgradePackages(request) => {
+                request.reply(&crate::workloads::upgrade::step(&request).await)
+            }
+            NodeRequest::ShutDown(request) => {
+                request.reply(&self.power.start_with_city(request.within_ms).await)
+            }
+            NodeRequest::GetOldestAuditTime(request) => {
+                request.reply(&self.audit.as_ref().and_then(|audit| audit.oldest()))
+            }
+            NodeRequest::CheckAudit(request) => request.reply(&self.check_audit().await?),
+            NodeRequest::ListDevices(request) => {
+                request.reply(&disks::devices(engines.volumes.as_ref()).await)
+            }
+            NodeRequest::AttachDisk(request) => request.reply(
+                &disks::attach(engines.volumes.clone(), proposer, request.source.clone(), request.disk).await,
+            ),
+            NodeRequest::GetChapPassword(request) => request.reply(&self.chap_password(request.export)?),
+            NodeRequest::ListShareClients(request) => {
+                request.reply(&share_clients::list(proposer, request.share).await)
+            }
+            NodeRequest::ZeroDamagedBlocks(request) => request.reply(&zero(volumes()?, request.volume).await),
+            NodeRequest::CompareReplicas(request) => {
+                request.reply(&compare(volumes()?, proposer, &request).await)
+            }
+            NodeRequest::FormatDisk(request) => request.reply(
+                &disks::add(engines.volumes.clone(), proposer, request.device.clone(), request.disk).await,
+            ),
         };
         reply.map_err(|error| wire::unreadable(&error))
     }

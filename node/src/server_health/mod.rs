@@ -85,8 +85,9 @@ impl ServerMonitor {
 impl Measure for ServerMonitor {
     async fn measure(&mut self) -> Measured {
         let (system, added) = (self.data_dir.clone(), self.data_dir.join("disks"));
-        let system =
-            move || rustix::fs::statvfs(system).map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize) >> 20);
+        let system = move || {
+            rustix::fs::statvfs(system).map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
+        };
         let volumes = self.server.engines.volumes.clone();
         let (disk_mib_free, disks_mib_free, old_heads) = tokio::join!(
             self.system_space.run(SPACE_TIMEOUT, system),

@@ -222,7 +222,7 @@ fn ovs(driver: NetworkDriver, options: OvsOptions) -> Result<Option<OvsOptions>>
     if let Some(name) = options.mirror.as_ref().filter(|name| !scp_network::is_interface(name)) {
         bail!("--ovs-mirror {name:?} is not the name of an interface; see this server's: ip link");
     }
-    if let Some(collector) = options.sflow.filter(|it| it.port() == 0 || it.ip().is_unspecified()) {
+    if let Some(collector) = options.sflow.filter(|sflow| sflow.port() == 0 || sflow.ip().is_unspecified()) {
         bail!("--ovs-sflow {collector} is not the address of a collector; most of them listen at port 6343");
     }
     match driver {

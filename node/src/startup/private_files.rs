@@ -55,7 +55,8 @@ fn close_tree(path: &Path, mounts: &BTreeSet<PathBuf>) {
         return;
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_own =
-        |path: &PathBuf| !mounts.contains(path) && !READ_BY_OTHERS.iter().any(|it| path.ends_with(it));
+    let is_own = |path: &PathBuf| {
+        !mounts.contains(path) && !READ_BY_OTHERS.iter().any(|suffix| path.ends_with(suffix))
+    };
     entries.filter(is_own).for_each(|entry| close_tree(&entry, mounts));
 }

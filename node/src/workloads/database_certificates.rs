@@ -81,9 +81,10 @@ impl DatabaseCertificates {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
         let papers = match self.issuer.has_key() {
-            true => {
-                self.issuer.certify_database(self.proposer.me(), database, &public_half).map_err(|it| it.why)
-            }
+            true => self
+                .issuer
+                .certify_database(self.proposer.me(), database, &public_half)
+                .map_err(|error| error.why),
             false => ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await,
         };
         let certificate = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;

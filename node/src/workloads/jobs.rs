@@ -92,7 +92,7 @@ impl JobSandboxes {
     fn binds(&self) -> Vec<Bind> {
         let links = fs::read_dir(self.sandboxes.run.with_file_name("roots")).into_iter().flatten().flatten();
         let roots = links.filter_map(|link| {
-            let name = link.file_name().into_string().ok().filter(|it| it.starts_with("postgres"))?;
+            let name = link.file_name().into_string().ok().filter(|name| name.starts_with("postgres"))?;
             Some(Bind {
                 from: link.path().join("usr").canonicalize().ok()?,
                 to: format!("{ROOTS}/{name}/usr"),
@@ -111,7 +111,7 @@ impl Jobs for JobSandboxes {
     }
 
     async fn start(&self, share: Option<ResourceId>) -> io::Result<JobConnections> {
-        Ok(Box::pin(self.launch(COMMAND, share).await?.map_ok(|it| Box::new(it) as Box<dyn Duplex>)))
+        Ok(Box::pin(self.launch(COMMAND, share).await?.map_ok(|stream| Box::new(stream) as Box<dyn Duplex>)))
     }
 }
 

@@ -48,7 +48,7 @@ impl Service for Leftovers {
         let has_test_restore = !self.remove_test_restore(&state).await?;
         let own = state
             .outside_copies()
-            .filter(|(_, it)| matches!(it.place, CopyPlace::Server { node, .. } if node == me));
+            .filter(|(_, copy)| matches!(copy.place, CopyPlace::Server { node, .. } if node == me));
         let checks = own.filter_map(|(number, copy)| {
             let age_ms = self.proposer.clock.now().since_ms(copy.since);
             let check = match copy.content {
@@ -168,7 +168,7 @@ impl Check {
                 let is_old = |name: &String| {
                     name.split('-')
                         .next()
-                        .and_then(|it| it.parse().ok())
+                        .and_then(|text| text.parse().ok())
                         .is_some_and(|first: u64| first <= last_index)
                 };
                 Ok(!names(&data_dir.join("audit"))?.iter().any(is_old))

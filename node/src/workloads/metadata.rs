@@ -256,7 +256,8 @@ fn ec2(state: &State, vm: &Vm) -> BTreeMap<String, String> {
     .map(|(name, text)| (name.to_owned(), text))
     .into();
     if let Some((id, port)) = state.ports_of(vm.id).next().map(|(port, spec)| (port.id, spec)) {
-        let address = |port: &Port| port.addresses.iter().find(|it| matches!(it, IpAddr::V4(_))).copied();
+        let address =
+            |port: &Port| port.addresses.iter().find(|address| matches!(address, IpAddr::V4(_))).copied();
         let mac = port.mac.unwrap_or_default().map(|byte| format!("{byte:02x}")).join(":");
         known.insert("mac".into(), mac);
         known.extend(address(port).map(|at| ("local-ipv4".to_owned(), at.to_string())));

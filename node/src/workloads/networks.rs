@@ -127,7 +127,7 @@ impl InForce {
 /// Describes what prevents networks on this server, and how to fix it.
 fn describe(missing: &[Missing]) -> Option<String> {
     let told: Vec<String> =
-        missing.iter().map(|it| format!("{} (as root: {})", it.what, it.command)).collect();
+        missing.iter().map(|missing| format!("{} (as root: {})", missing.what, missing.command)).collect();
     (!told.is_empty())
         .then(|| format!("VMs could not be connected here: this server lacks {}", told.join(", ")))
 }
@@ -212,9 +212,9 @@ impl TenantNetworks {
     /// Reports this server's tunnel settings to the state. Other servers need its WireGuard public key, and
     /// the report shows administrators whether encryption is in force.
     async fn report_tunnels(&self, proposer: &Proposer, last: &mut Option<(Instant, NodeTunnels)>) {
-        let Some(found) = self.driver.tunnels().await.ok().and_then(|it| it.report) else { return };
+        let Some(found) = self.driver.tunnels().await.ok().and_then(|tunnels| tunnels.report) else { return };
         let is_pending =
-            last.as_ref().is_some_and(|(at, it)| *it == found && at.elapsed() < REPEAT_REPORT_AFTER);
+            last.as_ref().is_some_and(|(at, before)| *before == found && at.elapsed() < REPEAT_REPORT_AFTER);
         let state = proposer.published.state();
         if !is_pending
             && state.nodes.get(&proposer.me()).is_some_and(|node| node.tunnels.as_ref() != Some(&found))
@@ -256,7 +256,7 @@ impl TenantNetworks {
     /// The MTU of a NIC that is created now in a network that uses the tunnels.
     pub fn mtu(&self) -> u32 {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner);
-        let encryption = published.as_ref().map(|it| it.state().tunnel_encryption());
+        let encryption = published.as_ref().map(|published| published.state().tunnel_encryption());
         encryption.unwrap_or_default().guest_mtu(self.own_address)
     }
 
@@ -268,7 +268,8 @@ impl TenantNetworks {
     pub async fn await_port(&self, port: ResourceId) -> Result<(), String> {
         let mut in_force = self.in_force.subscribe();
         if let Ok(Ok(_)) =
-            timeout(IN_FORCE_WITHIN, in_force.wait_for(|it| it.instance_ports.contains(&port))).await
+            timeout(IN_FORCE_WITHIN, in_force.wait_for(|in_force| in_force.instance_ports.contains(&port)))
+                .await
         {
             return Ok(());
         }
@@ -297,8 +298,8 @@ impl TenantNetworks {
         let Some(published) = published else { return Ok(Vec::new()) };
         let wanted: Vec<ResourceId> = published.state().ports_of(vm).map(|(port, _)| port.id).collect();
         let may_be_arriving = published.state().migration_of(vm).is_some();
-        let is_whole = |it: &InForce| {
-            let here = it.ports.get(&vm).map(Vec::as_slice).unwrap_or_default();
+        let is_whole = |in_force: &InForce| {
+            let here = in_force.ports.get(&vm).map(Vec::as_slice).unwrap_or_default();
             wanted
                 .iter()
                 .all(|id| here.iter().any(|port| port.id == *id && (may_be_arriving || !port.is_arriving)))
@@ -453,7 +454,9 @@ impl Connections for TenantNetworks {
         let routers = ports.iter().map(|port| port.router).collect();
         let known = self.driver.counters_behind(routers).await.unwrap_or_default();
         let counters = ports.iter().filter_map(|port| known.get(&port.id));
-        counters.fold((0, 0), |(received, sent), it| (received + it.received_bytes, sent + it.sent_bytes))
+        counters.fold((0, 0), |(received, sent), counter| {
+            (received + counter.received_bytes, sent + counter.sent_bytes)
+        })
     }
 
     async fn open(&self, vm: VmId, port: u16) -> Result<TcpStream, DriverError> {

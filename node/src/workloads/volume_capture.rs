@@ -55,7 +55,8 @@ pub async fn freeze(
     let (nodes, server) = (settled_sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
     // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
-    if let Some(server) = server.filter(|it| *it == proposer.me() || state.level >= scp_model::Level::FOURTH)
+    if let Some(server) =
+        server.filter(|server| *server == proposer.me() || state.level >= scp_model::Level::FOURTH)
     {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
         (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
@@ -106,8 +107,8 @@ pub(crate) async fn read(
 
 pub(crate) fn lineage(state: &State, volume: ResourceId) -> Lineage {
     let image = state.base_image_of(volume).and_then(|image| state.compute.images.get(&image));
-    let reverts = state.spec_of::<Volume>(volume).map_or(0, |it| it.reverts);
-    Lineage { volume, base: image.map(|it| it.content.digest), reverts }
+    let reverts = state.spec_of::<Volume>(volume).map_or(0, |volume| volume.reverts);
+    Lineage { volume, base: image.map(|image| image.content.digest), reverts }
 }
 
 fn not_found(why: &str) -> ClusterError {
@@ -117,8 +118,8 @@ fn not_found(why: &str) -> ClusterError {
 /// Whether a node has not yet reported that its replica's file exists. Being in sync does not imply that: a new
 /// volume's replicas count as in sync once they are placed, while their nodes may still be fetching the image.
 fn is_being_created(state: &State, volume: ResourceId, node: NodeId) -> bool {
-    let replica = state.storage.volumes.get(&volume).and_then(|it| it.replicas.get(&node));
-    state.level >= scp_model::Level::THIRD && replica.is_some_and(|it| it.storage.format.is_none())
+    let replica = state.storage.volumes.get(&volume).and_then(|volume| volume.replicas.get(&node));
+    state.level >= scp_model::Level::THIRD && replica.is_some_and(|replica| replica.storage.format.is_none())
 }
 
 /// Waits until a replica of a new volume exists. A timeout is no error, because only the report may be missing.
@@ -138,16 +139,18 @@ async fn wait_while(proposer: &Proposer, limit: Duration, holds: impl Fn(&State)
 }
 
 fn is_unsettled(state: &State, volume: ResourceId, node: NodeId) -> bool {
-    let replica = state.storage.volumes.get(&volume).and_then(|it| it.replicas.get(&node));
-    replica.is_some_and(|it| it.storage.is_unsettled)
+    let replica = state.storage.volumes.get(&volume).and_then(|volume| volume.replicas.get(&node));
+    replica.is_some_and(|replica| replica.storage.is_unsettled)
 }
 
 /// Whether the replica has unverified blocks, and another reachable replica may be their witness. A stale replica that was placed
 /// after the last head cannot be one.
 fn may_be_corrected(state: &State, volume: ResourceId, node: NodeId) -> bool {
     let Some(status) = state.storage.volumes.get(&volume) else { return false };
-    let mut reachable = status.replicas.iter().filter(|(id, it)| **id != node && state.is_there(**id, it));
-    is_unsettled(state, volume, node) && reachable.any(|(_, it)| it.is_in_sync || it.epoch <= status.epoch)
+    let mut reachable =
+        status.replicas.iter().filter(|(id, replica)| **id != node && state.is_there(**id, replica));
+    is_unsettled(state, volume, node)
+        && reachable.any(|(_, replica)| replica.is_in_sync || replica.epoch <= status.epoch)
 }
 
 /// The [`sources`] that a backup may read. It refuses unverified blocks that a head could still correct, because it would report

@@ -109,7 +109,12 @@ pub(crate) async fn compare(
         return Ok(Some((offsets, next)));
     }
     let after = proposer.published.state();
-    if after.storage.volumes.get(&volume).is_none_or(|it| it.revision != revision || it.head != status.head) {
+    if after
+        .storage
+        .volumes
+        .get(&volume)
+        .is_none_or(|volume| volume.revision != revision || volume.head != status.head)
+    {
         return Err("its head or its replicas changed meanwhile".into());
     }
     if status.head.is_none() && status.contents == Contents::MayDiffer {

@@ -131,7 +131,8 @@ impl Client {
             // before this batch is sent.
             tokio::task::yield_now().await;
             let Some(batch) = self.batcher.next() else { return };
-            let (changes, callers) = batch.into_iter().map(|it| (it.change, Some(it.answer))).unzip();
+            let (changes, callers) =
+                batch.into_iter().map(|queued| (queued.change, Some(queued.answer))).unzip();
             self.send_batch(&Batch { changes }, callers).await;
         }
     }

@@ -117,13 +117,13 @@ impl Client {
                 return operation
                     .error
                     .take()
-                    .map_or(Ok(operation), |it| Err(ClientError::Problem(Box::new(it))));
+                    .map_or(Ok(operation), |error| Err(ClientError::Problem(Box::new(error))));
             }
             sleep(*pause.insert(POLL.after(pause))).await;
             let obstacle = match self.get_operation(&operation.id).await {
                 Ok(current) => {
                     operation = current;
-                    operation.obstacle.clone().map(|it| ClientError::Problem(Box::new(it)))
+                    operation.obstacle.clone().map(|obstacle| ClientError::Problem(Box::new(obstacle)))
                 }
                 Err(error) => Some(error),
             };

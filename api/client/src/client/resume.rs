@@ -164,11 +164,13 @@ impl Client {
             if !is_cut {
                 return Err(error);
             }
-            pieces.iter().try_for_each(|it| it.check().map_err(|error| unreadable(&it.file, error)))?;
+            pieces
+                .iter()
+                .try_for_each(|piece| piece.check().map_err(|error| unreadable(&piece.file, error)))?;
             let received = self
                 .received_bytes(address, &id)
                 .await
-                .filter(|it| *it <= total && fruitless < FRUITLESS_MAX);
+                .filter(|received| *received <= total && fruitless < FRUITLESS_MAX);
             let received = received.ok_or(error)?;
             fruitless = if received > offset { 0 } else { fruitless + 1 };
             offset = received;
@@ -192,7 +194,8 @@ impl Client {
                 Err(error) if error.is_transient() => {}
                 Err(_) => return None,
             }
-            let others = addresses.iter().filter(|it| *it != address).map(|it| self.is_alive(it));
+            let others =
+                addresses.iter().filter(|other| *other != address).map(|address| self.is_alive(address));
             if !join_all(others.collect::<Vec<_>>()).await.contains(&true) {
                 offline_at = Instant::now();
             }

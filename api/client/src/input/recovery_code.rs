@@ -61,7 +61,7 @@ impl FromStr for RecoveryCode {
             '8' => b'B',
             other => u8::try_from(other.to_ascii_uppercase()).unwrap_or(b'?'),
         };
-        let letters: Vec<u8> = text.chars().filter(|it| it.is_alphanumeric()).map(letter).collect();
+        let letters: Vec<u8> = text.chars().filter(|c| c.is_alphanumeric()).map(letter).collect();
         if letters.len() != CHARACTERS {
             return Err(format!(
                 "a recovery code has {CHARACTERS} letters and digits; this has {}",

@@ -93,7 +93,11 @@ impl From<&Program> for AppProgram {
                 HealthKind::Process => Some("process".into()),
             },
             health_timeout_s: Some(it.health.timeout_s),
-            services: it.services.into_iter().map(|(name, it)| (name.to_string(), it.into())).collect(),
+            services: it
+                .services
+                .into_iter()
+                .map(|(name, service)| (name.to_string(), service.into()))
+                .collect(),
             database_hosts: it.database_hosts.iter().map(ToString::to_string).collect(),
             overlays: it.overlays.into_iter().collect(),
             closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
@@ -126,7 +130,11 @@ impl TryFrom<&AppProgram> for Program {
         Ok(Self {
             runtime,
             services,
-            database_hosts: it.database_hosts.iter().map(|it| service_name(it)).collect::<Result<_, _>>()?,
+            database_hosts: it
+                .database_hosts
+                .iter()
+                .map(|host| service_name(host))
+                .collect::<Result<_, _>>()?,
             root: it.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
             needs_build: it.needs_build || it.build_command.is_some(),
             build_command: it.build_command,
@@ -168,8 +176,8 @@ pub struct AppServing {
 }
 
 impl From<Serving> for AppServing {
-    fn from(it: Serving) -> Self {
-        let Serving { allowed, denied, login_file, fallback_page, php_directories } = it;
+    fn from(serving: Serving) -> Self {
+        let Serving { allowed, denied, login_file, fallback_page, php_directories } = serving;
         Self {
             allowed: Vec::from_iter(allowed),
             denied: Vec::from_iter(denied),
@@ -183,8 +191,8 @@ impl From<Serving> for AppServing {
 impl TryFrom<AppServing> for Serving {
     type Error = String;
 
-    fn try_from(it: AppServing) -> Result<Self, String> {
-        let AppServing { allowed, denied, login_file, fallback_page, php_directories } = it;
+    fn try_from(serving: AppServing) -> Result<Self, String> {
+        let AppServing { allowed, denied, login_file, fallback_page, php_directories } = serving;
         let is_bad = |path: &&String| path.is_empty() || path.split('/').any(|part| part == "..");
         let files = allowed.iter().chain(&denied).chain(&login_file).chain(&fallback_page);
         if let Some(bad) = files.chain(php_directories.keys()).find(is_bad) {

@@ -128,13 +128,13 @@ pub(super) fn service_name(text: &str) -> Result<Name, String> {
 }
 
 impl From<ServiceMount> for AppServiceMount {
-    fn from(it: ServiceMount) -> Self {
-        let (kind, source, no_copy) = match it.source {
+    fn from(mount: ServiceMount) -> Self {
+        let (kind, source, no_copy) = match mount.source {
             MountSource::Volume { name, is_seeded } => ("volume", name, !is_seeded),
             MountSource::Package(path) => ("package", path, false),
             MountSource::Tmpfs => ("tmpfs", String::new(), false),
         };
-        Self { kind: kind.into(), source, read_only: it.is_read_only, no_copy }
+        Self { kind: kind.into(), source, read_only: mount.is_read_only, no_copy }
     }
 }
 
@@ -152,11 +152,11 @@ impl From<Service> for AppService {
             depends_on: it
                 .depends_on
                 .iter()
-                .map(|(on, it)| (on.to_string(), word_of(&CONDITIONS, it)))
+                .map(|(on, condition)| (on.to_string(), word_of(&CONDITIONS, condition)))
                 .collect(),
             healthcheck: AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries },
             restart: Some(word_of(&POLICIES, &it.restart)),
-            mounts: it.mounts.into_iter().map(|(path, it)| (path, it.into())).collect(),
+            mounts: it.mounts.into_iter().map(|(path, mount)| (path, mount.into())).collect(),
             read_only: it.is_read_only,
             init: it.has_init,
             stop_signal: it.stop_signal,
@@ -169,13 +169,13 @@ impl From<Service> for AppService {
 impl TryFrom<AppService> for Service {
     type Error = String;
 
-    fn try_from(it: AppService) -> Result<Self, String> {
-        let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = it.healthcheck;
+    fn try_from(service: AppService) -> Result<Self, String> {
+        let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = service.healthcheck;
         let (mut depends_on, mut mounts) = (BTreeMap::new(), BTreeMap::new());
-        for (name, condition) in &it.depends_on {
+        for (name, condition) in &service.depends_on {
             depends_on.insert(service_name(name)?, value_of(&CONDITIONS, condition)?);
         }
-        for (path, mount) in it.mounts {
+        for (path, mount) in service.mounts {
             let source = match mount.kind.as_str() {
                 "volume" => MountSource::Volume { name: mount.source, is_seeded: !mount.no_copy },
                 "package" => MountSource::Package(mount.source),
@@ -185,22 +185,22 @@ impl TryFrom<AppService> for Service {
             mounts.insert(path, ServiceMount { source, is_read_only: mount.read_only });
         }
         Ok(Self {
-            image: it.image,
-            entrypoint: it.entrypoint,
-            command: it.command,
-            user: it.user,
-            working_dir: it.working_dir,
-            http_port: it.http_port,
-            aliases: it.aliases.iter().map(|it| service_name(it)).collect::<Result<_, _>>()?,
+            image: service.image,
+            entrypoint: service.entrypoint,
+            command: service.command,
+            user: service.user,
+            working_dir: service.working_dir,
+            http_port: service.http_port,
+            aliases: service.aliases.iter().map(|alias| service_name(alias)).collect::<Result<_, _>>()?,
             depends_on,
             check: ServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries },
-            restart: it.restart.map(|word| value_of(&POLICIES, &word)).transpose()?.unwrap_or_default(),
+            restart: service.restart.map(|word| value_of(&POLICIES, &word)).transpose()?.unwrap_or_default(),
             mounts,
-            is_read_only: it.read_only,
-            has_init: it.init,
-            stop_signal: it.stop_signal,
-            stop_grace_s: it.stop_grace_s,
-            memory_mib: it.memory_mib,
+            is_read_only: service.read_only,
+            has_init: service.init,
+            stop_signal: service.stop_signal,
+            stop_grace_s: service.stop_grace_s,
+            memory_mib: service.memory_mib,
         })
     }
 }

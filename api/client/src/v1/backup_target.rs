@@ -150,7 +150,7 @@ impl BackupTargetAddress {
                 Some(TargetLocation::Sftp { host_keys, .. }) if self.host_keys.is_empty() => {
                     host_keys.clone()
                 }
-                _ => self.host_keys.iter().map(|it| host_key(it)).collect::<Result<_, _>>()?,
+                _ => self.host_keys.iter().map(|key| host_key(key)).collect::<Result<_, _>>()?,
             };
         } else if !self.host_keys.is_empty() {
             return Err(Problem::invalid_field("host_keys", "is only for SFTP"));
@@ -167,10 +167,9 @@ impl BackupTargetAddress {
             if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
                 return Err(Problem::invalid_field("region", "must be a name such as eu-west-1"));
             }
-            if authority
-                .as_ref()
-                .is_some_and(|it| !it.contains("BEGIN CERTIFICATE") || it.contains("PRIVATE KEY"))
-            {
+            if authority.as_ref().is_some_and(|authority| {
+                !authority.contains("BEGIN CERTIFICATE") || authority.contains("PRIVATE KEY")
+            }) {
                 return Err(Problem::invalid_field(
                     "ca",
                     "must be certificates in PEM, without a private key",
@@ -186,7 +185,9 @@ impl BackupTargetAddress {
     }
 
     pub fn has_credentials(&self) -> bool {
-        [&self.password, &self.ssh_key, &self.access_key, &self.secret_key].iter().any(|it| it.is_some())
+        [&self.password, &self.ssh_key, &self.access_key, &self.secret_key]
+            .iter()
+            .any(|secret| secret.is_some())
     }
 
     /// Builds the backup target's credentials from the request. Fails if they are of the wrong kind for `location`.
@@ -212,7 +213,8 @@ impl BackupTargetAddress {
 /// Parses a host key. Also accepts a line of `ssh-keyscan` or of a `.pub` file.
 fn host_key(line: &str) -> Result<String, Problem> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let key = words.windows(2).map(|it| it.join(" ")).find(|it| ssh_key::PublicKey::from_openssh(it).is_ok());
+    let key =
+        words.windows(2).map(|pair| pair.join(" ")).find(|key| ssh_key::PublicKey::from_openssh(key).is_ok());
     key.ok_or_else(|| Problem::invalid_field("host_keys", "must be a public key, as ssh-keyscan prints it"))
 }
 
@@ -220,7 +222,7 @@ fn private_key(text: &str) -> Result<TargetCredentials, Problem> {
     // OpenSSH refuses carriage returns, and needs the last newline.
     let key = text.trim().replace('\r', "") + "\n";
     let is_encrypted = key.contains("ENCRYPTED")
-        || ssh_key::PrivateKey::from_openssh(&key).is_ok_and(|it| it.is_encrypted());
+        || ssh_key::PrivateKey::from_openssh(&key).is_ok_and(|key| key.is_encrypted());
     if is_encrypted || !key.contains("PRIVATE KEY") {
         return Err(Problem::invalid_field("ssh_key", "must be a private key without a passphrase"));
     }

@@ -224,7 +224,7 @@ impl Database {
 
     /// Picks the default user or logical database from the list `of`: the entry called `name`, or else the first entry.
     pub fn main<'a>(&'a self, name: &'a str, of: &'a [String]) -> &'a str {
-        let own = of.iter().find(|it| *it == name);
+        let own = of.iter().find(|known| *known == name);
         own.or_else(|| of.first()).map_or(name, String::as_str)
     }
 }

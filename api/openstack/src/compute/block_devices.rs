@@ -82,7 +82,8 @@ fn mappings_of(os: &Os, image: &Image) -> Result<Vec<Mapping>> {
     let text = os.state.annotations(Subject::Image(image.id)).metadata.get(IMAGE_PROPERTY);
     let Some(text) = text.filter(|_| image.project == os.project) else { return Ok(Vec::new()) };
     let mappings = serde_json::from_str::<Vec<Mapping>>(text).ok();
-    let snapshots = mappings.filter(|all| all.iter().all(|it| it.source_type == SourceType::Snapshot));
+    let snapshots =
+        mappings.filter(|all| all.iter().all(|mapping| mapping.source_type == SourceType::Snapshot));
     snapshots
         .ok_or_else(|| Fault::unsupported("An image whose block_device_mapping names more than snapshots"))
 }
@@ -138,13 +139,14 @@ impl Disks {
             .map(|id| image::find(os, id).map_err(invalid))
             .transpose()?;
         let mut disks = Self { image: image.map(|image| image.id), ..Self::default() };
-        let has_boot_volume =
-            mappings.iter().any(|it| it.is_boot() && it.destination_type != Some(Destination::Local));
+        let has_boot_volume = mappings
+            .iter()
+            .any(|mapping| mapping.is_boot() && mapping.destination_type != Some(Destination::Local));
         if let Some(image) = image.filter(|_| !has_boot_volume) {
             mappings.extend(mappings_of(os, image)?);
         }
         // The volumes are attached in this order.
-        mappings.sort_by_key(|it| it.boot_index.filter(|index| *index >= 0).unwrap_or(i64::MAX));
+        mappings.sort_by_key(|mapping| mapping.boot_index.filter(|index| *index >= 0).unwrap_or(i64::MAX));
         for mapping in &mappings {
             disks.add(os, mapping)?;
         }
@@ -160,7 +162,7 @@ impl Disks {
 
     fn add(&mut self, os: &Os, mapping: &Mapping) -> Result<()> {
         let is = |field: &Option<String>, only: &str| {
-            field.as_deref().is_none_or(|it| it.is_empty() || it == only)
+            field.as_deref().is_none_or(|field| field.is_empty() || field == only)
         };
         if !is(&mapping.device_type, "disk") || !is(&mapping.disk_bus, "virtio") {
             return Err(Fault::unsupported("A block device other than a virtio disk"));

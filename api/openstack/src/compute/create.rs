@@ -181,7 +181,7 @@ async fn ports(os: &mut Os, mut nics: Vec<Nic>, names: &[GroupName]) -> Result<V
         return Err(Fault::bad_request("Invalid input for networks: each needs a uuid or a port."));
     }
     let default = ensure_default_group(os, project).await?;
-    let named = names.iter().map(|it| security_groups::named(os, project, &it.name).map_err(invalid));
+    let named = names.iter().map(|name| security_groups::named(os, project, &name.name).map_err(invalid));
     let named: Vec<ResourceId> = named.collect::<Result<_>>()?;
     nics.iter().map(|nic| port(os, nic, &named, default)).collect()
 }
@@ -255,12 +255,15 @@ impl Plan {
 }
 
 fn vms(created: &[Subject]) -> Vec<VmId> {
-    created.iter().filter_map(|it| if let Subject::Vm(id) = it { Some(*id) } else { None }).collect()
+    created
+        .iter()
+        .filter_map(|subject| if let Subject::Vm(id) = subject { Some(*id) } else { None })
+        .collect()
 }
 
 /// Returns the volumes that were created after the last server, and so belong to no server yet.
 fn unattached(created: &[Subject]) -> &[Subject] {
-    created.rsplit(|it| matches!(it, Subject::Vm(_))).next().unwrap_or_default()
+    created.rsplit(|subject| matches!(subject, Subject::Vm(_))).next().unwrap_or_default()
 }
 
 /// Deletes what was created. Anything that cannot be deleted stays visible to its owner.
@@ -270,8 +273,9 @@ async fn roll_back(os: &mut Os, created: &[Subject]) {
         let _ = os.run(V1::delete(format!("/v1/vms/{vm}?purge=true"))).await;
     }
     if created.len() > vms.len() {
-        let _ =
-            os.wait_at_most(DELETED_WITHIN, |it| !vms.iter().any(|vm| it.compute.vms.contains_key(vm))).await;
+        let _ = os
+            .wait_at_most(DELETED_WITHIN, |state| !vms.iter().any(|vm| state.compute.vms.contains_key(vm)))
+            .await;
     }
     for subject in created {
         if let Subject::Resource(volume) = subject {

@@ -58,7 +58,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
         flavor.resources.disk_mib.div_ceil(MIB_PER_GIB) >= min_disk && flavor.resources.memory_mib >= min_ram
     };
     let mut flavors: Vec<&Flavor> =
-        os.state.compute.flavors.values().filter(|it| is_public && fits(it)).collect();
+        os.state.compute.flavors.values().filter(|flavor| is_public && fits(flavor)).collect();
     // Sort largest first. Paging reverses the order, so clients see the smallest first.
     flavors.sort_by_key(|flavor| std::cmp::Reverse((flavor.resources.memory_mib, flavor.id)));
     let field = |flavor: &&Flavor, key: &str| match key {

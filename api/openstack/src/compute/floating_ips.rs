@@ -38,7 +38,7 @@ fn view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
 
 pub(super) async fn list(os: Os, query: Query) -> Reply {
     query.finish()?;
-    let own = os.resources::<FloatingIp>().filter(|(it, _)| it.project == Some(os.project));
+    let own = os.resources::<FloatingIp>().filter(|(resource, _)| resource.project == Some(os.project));
     ok(&json!({ "floating_ips": own.map(|(it, floating)| view(&os, it, floating)).collect::<Vec<_>>() }))
 }
 
@@ -48,7 +48,8 @@ pub(super) async fn show(os: Os, Id(id): Id) -> Reply {
 }
 
 fn pools(os: &Os) -> impl Iterator<Item = (ResourceId, &str)> {
-    os.resources::<ExternalNetwork>().map(|(it, _)| (it.id, name_of(&os.state, Kind::ExternalNetwork, it.id)))
+    os.resources::<ExternalNetwork>()
+        .map(|(resource, _)| (resource.id, name_of(&os.state, Kind::ExternalNetwork, resource.id)))
 }
 
 pub(super) async fn list_pools(os: Os) -> Reply {
@@ -66,8 +67,8 @@ struct Allocation {
 
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let Allocation { pool } = input::typed("body", Value::Object(body.0))?;
-    let found =
-        pools(&os).find(|(id, name)| pool.as_ref().is_none_or(|it| it == name || *it == id.to_string()));
+    let found = pools(&os)
+        .find(|(id, name)| pool.as_ref().is_none_or(|pool| pool == name || *pool == id.to_string()));
     let (network, _) =
         found.ok_or_else(|| Fault::not_found("Floating IP pool", &pool.unwrap_or_default()))?;
     let id = FloatingIps::create(&mut os, json!({ "floating_network_id": network.to_string() })).await?;
@@ -87,8 +88,9 @@ pub(super) struct Association {
 }
 
 fn find<'a>(os: &'a Os, vm: &Vm, address: Ipv4Addr) -> Result<(&'a Resource, &'a FloatingIp)> {
-    let mut own = os.resources::<FloatingIp>().filter(|(it, _)| it.project == Some(vm.spec.project));
-    own.find(|(_, it)| it.address == Some(address))
+    let mut own =
+        os.resources::<FloatingIp>().filter(|(resource, _)| resource.project == Some(vm.spec.project));
+    own.find(|(_, floating)| floating.address == Some(address))
         .ok_or_else(|| Fault::not_found(NOUN, &address.to_string()))
 }
 
@@ -98,7 +100,10 @@ pub(super) async fn associate(os: &mut Os, vm: &Vm, body: Association) -> Result
         Some(fixed) => port.addresses.contains(&fixed.into()),
         None => port.addresses.iter().any(std::net::IpAddr::is_ipv4),
     };
-    let port = view::ports(&os.state, vm).into_iter().find(|(_, port)| is_target(port)).map(|(it, _)| it.id);
+    let port = view::ports(&os.state, vm)
+        .into_iter()
+        .find(|(_, port)| is_target(port))
+        .map(|(resource, _)| resource.id);
     let port = port.ok_or_else(|| Fault::bad_request("The instance has no such fixed IPv4 address."))?;
     let change = json!({ "port_id": port.to_string(), "fixed_ip_address": body.fixed_address });
     let associated = FloatingIps::update(os, &id, change).await;

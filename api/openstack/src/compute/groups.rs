@@ -31,10 +31,12 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let of_all = query.flag("all_projects")?.unwrap_or_default();
     let page = query.page(&os, &[])?;
     query.finish()?;
-    let groups = os.resources::<ServerGroup>().filter(|(it, _)| of_all || it.project == Some(os.project));
-    let paged = page.of(&os, groups.collect(), |(it, _), _| json!(it.id.to_string()))?;
+    let groups =
+        os.resources::<ServerGroup>().filter(|(resource, _)| of_all || resource.project == Some(os.project));
+    let paged = page.of(&os, groups.collect(), |(resource, _), _| json!(resource.id.to_string()))?;
     // Omit pagination links, because Nova's server group list has none at any microversion.
-    let views: Vec<Value> = paged.items.into_iter().map(|(it, group)| view(&os, it, group)).collect();
+    let views: Vec<Value> =
+        paged.items.into_iter().map(|(resource, group)| view(&os, resource, group)).collect();
     ok(&json!({ "server_groups": views }))
 }
 

@@ -179,13 +179,14 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
         properties.insert(IMAGE_PROPERTY.into(), plan_snapshots(os, vm, &new, &mut copies)?);
     }
     new.annotations = new.annotations.merge_metadata(properties);
-    let base = os.state.spec_of::<Volume>(root).and_then(|it| os.state.compute.images.get(&it.image?));
+    let base =
+        os.state.spec_of::<Volume>(root).and_then(|volume| os.state.compute.images.get(&volume.image?));
     if let Some(base) = base {
         let (disk, memory) = (base.settings.min_disk_mib, base.settings.min_memory_mib);
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
     // If volume snapshots were planned, the first is of the boot volume, so the image can reuse its data.
-    let layout = copies.first().map_or(Layout::Compact, |it| Layout::Like(it.image.id));
+    let layout = copies.first().map_or(Layout::Compact, |copy| Layout::Like(copy.image.id));
     copies.push(VolumeCopy::new(os, root, new, layout));
     Ok(copies)
 }

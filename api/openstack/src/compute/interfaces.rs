@@ -29,7 +29,9 @@ use crate::{
 };
 
 fn networks(os: &Os, project: ProjectId) -> impl Iterator<Item = &Resource> {
-    os.resources::<Network>().map(|(network, _)| network).filter(move |it| it.project == Some(project))
+    os.resources::<Network>()
+        .map(|(network, _)| network)
+        .filter(move |network| network.project == Some(project))
 }
 
 /// Returns the project's only network, for a port request that names none, and fails if there are several.
@@ -129,7 +131,7 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
         groups.insert(ensure_default_group(os, project).await?);
     }
     let (id, addresses) =
-        (ResourceId(Uuid::now_v7()), body.fixed_ips.iter().map(|it| it.ip_address).collect());
+        (ResourceId(Uuid::now_v7()), body.fixed_ips.iter().map(|ip| ip.ip_address).collect());
     Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id), mac: None }, id))
 }
 
@@ -164,8 +166,9 @@ pub(super) struct OldAddress {
 
 /// The action `addFixedIp`: one more address, from the network's first subnet.
 pub(super) async fn add_address(os: &mut Os, vm: &Vm, body: NewAddress) -> Result<()> {
-    let found =
-        view::ports(&os.state, vm).into_iter().find(|(_, it)| body.network.parse().ok() == Some(it.network));
+    let found = view::ports(&os.state, vm)
+        .into_iter()
+        .find(|(_, spec)| body.network.parse().ok() == Some(spec.network));
     let (resource, port) =
         found.ok_or_else(|| Fault::bad_request("The instance has no port in this network."))?;
     let subnet = os.state.subnets_by_id(port.network).next().map(|(id, _)| id.to_string());

@@ -38,8 +38,9 @@ struct Row {
 /// Returns a project's limits, or the default limits if `project` is `None`.
 fn rows(os: &Os, project: Option<ProjectId>) -> BTreeMap<&'static str, Row> {
     let state = &os.state;
-    let quota =
-        project.and_then(|id| state.tenancy.projects.get(&id)).map_or_else(Quota::default, |it| it.quota);
+    let quota = project
+        .and_then(|id| state.tenancy.projects.get(&id))
+        .map_or_else(Quota::default, |project| project.quota);
     let usage = project.map(|id| state.usage_of(id)).unwrap_or_default();
     let own = [
         ("instances", quota.vms, usage.vms),

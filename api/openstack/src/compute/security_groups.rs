@@ -20,10 +20,12 @@ use crate::{
 
 /// Finds an existing security group of the project by name or id.
 pub(super) fn named(os: &Os, project: ProjectId, text: &str) -> Result<ResourceId> {
-    let own =
-        os.resources::<SecurityGroup>().map(|(group, _)| group).filter(|it| it.project == Some(project));
-    let mut found = own.filter(|it| {
-        text.parse().ok() == Some(it.id) || os.state.display_name(Subject::Resource(it.key())) == text
+    let own = os
+        .resources::<SecurityGroup>()
+        .map(|(group, _)| group)
+        .filter(|group| group.project == Some(project));
+    let mut found = own.filter(|group| {
+        text.parse().ok() == Some(group.id) || os.state.display_name(Subject::Resource(group.key())) == text
     });
     match (found.next(), found.next()) {
         (Some(group), None) => Ok(group.id),
@@ -72,7 +74,7 @@ pub(super) async fn remove(os: &mut Os, vm: &Vm, body: GroupName) -> Result<()> 
     if ports.is_empty() {
         return Err(Fault::new(404, format!("Security group {group} is not associated with the instance.")));
     }
-    regroup(os, ports, move |groups| groups.retain(|it| *it != group)).await
+    regroup(os, ports, move |groups| groups.retain(|other| *other != group)).await
 }
 
 fn rule_view(os: &Os, rule: &Value) -> Value {
@@ -98,7 +100,7 @@ fn rule_view(os: &Os, rule: &Value) -> Value {
 fn group_view(os: &Os, group: &Value) -> Value {
     let rules = group["security_group_rules"].as_array().into_iter().flatten();
     let rules: Vec<Value> =
-        rules.filter(|it| it["direction"] == "ingress").map(|it| rule_view(os, it)).collect();
+        rules.filter(|rule| rule["direction"] == "ingress").map(|rule| rule_view(os, rule)).collect();
     json!({
         "id": group["id"],
         "name": group["name"],

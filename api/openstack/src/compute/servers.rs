@@ -76,7 +76,7 @@ impl Filter {
             statuses: query.take_all("status"),
             changes_since: query
                 .take("changes-since")
-                .map(|it| time::parse("changes-since", &it))
+                .map(|text| time::parse("changes-since", &text))
                 .transpose()?,
             equal: keys.into_iter().filter_map(|key| Some((key, query.take(key)?))).collect(),
         })
@@ -86,7 +86,9 @@ impl Filter {
         let (state, subject) = (&*os.state, Subject::Vm(vm.id));
         let has_address = |pattern: &Regex, is_of_family: fn(&IpAddr) -> bool| {
             let addresses = state.ports_of(vm.id).flat_map(|(_, port)| &port.addresses);
-            addresses.filter(|it| is_of_family(it)).any(|it| pattern.is_match(&it.to_string()))
+            addresses
+                .filter(|address| is_of_family(address))
+                .any(|address| pattern.is_match(&address.to_string()))
         };
         let has_status = |wanted: &String| wanted.eq_ignore_ascii_case(Status::of(state, vm).status);
         self.name.as_ref().is_none_or(|name| name.is_match(state.display_name(subject)))

@@ -50,7 +50,8 @@ fn report(os: &Os, project: ProjectId, period: Period) -> Option<Value> {
     let vms = os.state.vms_of(project).filter(|vm| vm.created_at <= period.end);
     let servers: Vec<Value> = vms.map(|vm| server(os, vm, period)).collect();
     let number = |server: &Value, key: &str| server[key].as_f64().unwrap_or_default();
-    let total = |key: &str| servers.iter().map(|it| number(it, "hours") * number(it, key)).sum::<f64>();
+    let total =
+        |key: &str| servers.iter().map(|server| number(server, "hours") * number(server, key)).sum::<f64>();
     let report = json!({
         "tenant_id": hex(project.0),
         "start": time::micros(period.start),

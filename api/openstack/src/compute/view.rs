@@ -228,7 +228,12 @@ impl<'a> Viewer<'a> {
         let key_names = move || {
             let keypairs = state.tenancy.keypairs.values();
             keypairs
-                .map(|it| ((it.project, &*it.public_key), state.display_name(Subject::Keypair(it.id))))
+                .map(|keypair| {
+                    (
+                        (keypair.project, &*keypair.public_key),
+                        state.display_name(Subject::Keypair(keypair.id)),
+                    )
+                })
                 .collect()
         };
         Self {

@@ -34,11 +34,13 @@ fn view(os: &Os, resource: &Resource, spec: &Volume) -> Value {
 pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let page = query.page(&os, &[])?;
     query.finish()?;
-    let is_shown =
-        |it: &Resource| it.project == Some(os.project) && volume::find(&os, &it.id.to_string()).is_ok();
-    let volumes = os.resources::<Volume>().filter(|(it, _)| is_shown(it)).collect();
-    let paged = page.of(&os, volumes, |(it, _), _| json!(it.id.to_string()))?;
-    let views: Vec<Value> = paged.items.into_iter().map(|(it, spec)| view(&os, it, spec)).collect();
+    let is_shown = |resource: &Resource| {
+        resource.project == Some(os.project) && volume::find(&os, &resource.id.to_string()).is_ok()
+    };
+    let volumes = os.resources::<Volume>().filter(|(resource, _)| is_shown(resource)).collect();
+    let paged = page.of(&os, volumes, |(resource, _), _| json!(resource.id.to_string()))?;
+    let views: Vec<Value> =
+        paged.items.into_iter().map(|(resource, spec)| view(&os, resource, spec)).collect();
     ok(&json!({ "volumes": views }))
 }
 

@@ -146,8 +146,9 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;
     let instance = find_own(&os, &text)?.0.id;
-    let has_base =
-        |state: &State| state.storage.databases.get(&instance).is_some_and(|it| it.backup.full_at.0 > 0);
+    let has_base = |state: &State| {
+        state.storage.databases.get(&instance).is_some_and(|database| database.backup.full_at.0 > 0)
+    };
     os.wait(|state| has_base(state) || !state.takes_writes(instance)).await?;
     if !has_base(&os.state) {
         let why = format!(
@@ -159,8 +160,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let record = serde_json::to_string(&backup).expect("a backup is plain data");
     let mut annotations =
         AnnotationChange::default().attribute(&format!("{PREFIX}{}", backup.id), Some(record));
-    let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|it| has_expired(&os, it));
-    annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
+    let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|backup| has_expired(&os, backup));
+    annotations.attributes.extend(expired.map(|backup| (format!("{PREFIX}{}", backup.id), None)));
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     let keep_moment = (os.state.level >= Level::FIFTH).then(|| backup.at.into());
     change(

@@ -35,8 +35,12 @@ pub(super) fn referenced_flavor<'a>(os: &'a Os, reference: &Value) -> Result<&'a
 pub(super) fn flavor_of(os: &Os, resource: &Resource, database: &Database) -> String {
     let requested = os.state.annotations(Subject::Resource(resource.key())).attribute(FLAVOR);
     let size = (database.resources.vcpus, database.resources.memory_mib);
-    let fitting =
-        os.state.compute.flavors.values().filter(|it| (it.resources.vcpus, it.resources.memory_mib) == size);
+    let fitting = os
+        .state
+        .compute
+        .flavors
+        .values()
+        .filter(|flavor| (flavor.resources.vcpus, flavor.resources.memory_mib) == size);
     let flavor = fitting.min_by_key(|flavor| requested != Some(flavor.id.to_string().as_str()));
     flavor.map(|flavor| flavors::id_of(&os.state, flavor)).unwrap_or_default()
 }
@@ -75,11 +79,11 @@ fn id_of(engine: Engine, version: &str) -> String {
 }
 
 fn default_version(os: &Os, engine: Engine) -> Option<&'static str> {
-    os.state.default_recipe(Software::Engine(engine)).map(|it| it.version)
+    os.state.default_recipe(Software::Engine(engine)).map(|recipe| recipe.version)
 }
 
 fn offered_versions(engine: Engine) -> impl Iterator<Item = &'static str> {
-    Software::Engine(engine).recipes().map(|it| it.version)
+    Software::Engine(engine).recipes().map(|recipe| recipe.version)
 }
 
 pub(super) fn servers_with(os: &Os, engine: Engine) -> usize {
@@ -88,7 +92,8 @@ pub(super) fn servers_with(os: &Os, engine: Engine) -> usize {
 
 /// Finds an engine by name or id.
 pub(super) fn engine(os: &Os, text: &str) -> Result<Engine> {
-    let found = Engine::from_word(text).or_else(|| Engine::ALL.into_iter().find(|it| id_of(*it, "") == text));
+    let found =
+        Engine::from_word(text).or_else(|| Engine::ALL.into_iter().find(|engine| id_of(*engine, "") == text));
     found.filter(|engine| servers_with(os, *engine) > 0).ok_or_else(|| Fault::not_found("Datastore", text))
 }
 

@@ -59,14 +59,14 @@ fn changed(os: &Os, database: &Database, change: &v1::DatabaseChange) -> Result<
 }
 
 fn has_database(database: &Database, name: &str) -> bool {
-    database.schemas.iter().any(|it| it.as_str() == name)
+    database.schemas.iter().any(|schema| schema.as_str() == name)
 }
 
 fn user<'a>(database: &'a Database, text: &str) -> Result<&'a Name> {
     // Decode the remaining `%2e`, because python-troveclient percent-encodes the name twice.
     let text = text.replace("%2e", ".");
     let name = text.strip_suffix("@%").unwrap_or(&text);
-    database.users.keys().find(|it| it.as_str() == name).ok_or_else(|| Fault::not_found("User", name))
+    database.users.keys().find(|user| user.as_str() == name).ok_or_else(|| Fault::not_found("User", name))
 }
 
 pub(super) fn with_databases(os: &Os, mut database: Database, new: &[NewDatabase]) -> Result<Database> {
@@ -87,15 +87,15 @@ pub(super) fn with_databases(os: &Os, mut database: Database, new: &[NewDatabase
 }
 
 pub(super) fn with_users(os: &Os, mut database: Database, new: &[NewUser]) -> Result<Database> {
-    for it in new {
-        if user(&database, &it.name).is_ok() {
+    for wanted in new {
+        if user(&database, &wanted.name).is_ok() {
             return Err(Fault::bad_request(format!(
                 "A user with the name {} exists already.",
-                shown(&it.name)
+                shown(&wanted.name)
             )));
         }
-        has_all(&database, &it.databases)?;
-        database = with_password(os, &database, it)?;
+        has_all(&database, &wanted.databases)?;
+        database = with_password(os, &database, wanted)?;
     }
     Ok(database)
 }
@@ -115,7 +115,7 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
 /// access all of them.
 fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
     all_exist(database, named)?;
-    if database.schemas.iter().all(|name| named.iter().any(|it| it.name == name.as_str())) {
+    if database.schemas.iter().all(|name| named.iter().any(|wanted| wanted.name == name.as_str())) {
         return Ok(());
     }
     let all: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
@@ -126,8 +126,8 @@ fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
 }
 
 fn all_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {
-    let missing = named.iter().find(|it| !has_database(database, &it.name));
-    missing.map_or(Ok(()), |it| Err(Fault::not_found("Database", &it.name)))
+    let missing = named.iter().find(|wanted| !has_database(database, &wanted.name));
+    missing.map_or(Ok(()), |wanted| Err(Fault::not_found("Database", &wanted.name)))
 }
 
 /// Commits a change to an instance. If the instance is running, waits briefly for the engine to apply the
@@ -140,10 +140,10 @@ async fn edit(mut os: Os, id: &str, edit: impl Fn(&Os, &Database) -> Result<Data
         Ok((Command::ChangeResource(Box::new(change)), AnnotationChange::default()))
     })
     .await?;
-    let (id, generation) = find(&os, id).map(|(it, _)| (it.id, it.generation))?;
+    let (id, generation) = find(&os, id).map(|(resource, _)| (resource.id, resource.generation))?;
     os.wait(|state| {
         !state.takes_writes(id)
-            || state.storage.databases.get(&id).is_none_or(|it| it.generation >= generation)
+            || state.storage.databases.get(&id).is_none_or(|database| database.generation >= generation)
     })
     .await?;
     empty(StatusCode::ACCEPTED)
@@ -173,7 +173,7 @@ async fn list_users(os: Os, Id(id): Id, query: Query) -> Reply {
         "users",
         "name",
         query,
-        database.users.keys().map(|it| user_view(database, it)).collect(),
+        database.users.keys().map(|user| user_view(database, user)).collect(),
     )
 }
 
@@ -185,9 +185,9 @@ async fn add_users(os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn set_passwords(os: Os, Id(id): Id, body: Envelope) -> Reply {
     let users: Vec<NewUser> = body.open("users")?;
     edit(os, &id, |os, database| {
-        users.iter().try_fold(database.clone(), |database, it| {
-            user(&database, &it.name)?;
-            with_password(os, &database, it)
+        users.iter().try_fold(database.clone(), |database, wanted| {
+            user(&database, &wanted.name)?;
+            with_password(os, &database, wanted)
         })
     })
     .await

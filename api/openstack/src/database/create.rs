@@ -87,15 +87,16 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::ResourceManage, Scope::Project(os.project))?;
     let body: InstanceBody = body.open("instance")?;
     let flavor = catalog::referenced_flavor(&os, &body.flavor)?;
-    let backup = body.restore_point.as_ref().map(|it| backups::restorable(&os, &it.backup)).transpose()?;
+    let backup =
+        body.restore_point.as_ref().map(|point| backups::restorable(&os, &point.backup)).transpose()?;
     let source = backup.as_ref().and_then(|backup| os.state.spec_of::<Database>(backup.instance)).cloned();
-    let engine = body.datastore.engine(&os, source.as_ref().map(|it| it.engine));
+    let engine = body.datastore.engine(&os, source.as_ref().map(|database| database.engine));
     let engine = engine.map_err(|fault| fault.with_status(400))?;
     let network = match body.nics.as_slice() {
         [] => None,
-        [nic] => {
-            Some(os.resource::<Network>("Network", &nic.network_id).map_err(|it| it.with_status(400))?.0.id)
-        }
+        [nic] => Some(
+            os.resource::<Network>("Network", &nic.network_id).map_err(|error| error.with_status(400))?.0.id,
+        ),
         _ => return Err(Fault::unsupported("An instance in several networks")),
     };
     let request = v1::DatabaseCreate {
@@ -119,7 +120,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let (id, project) = (ResourceId(Uuid::now_v7()), Some(os.project));
     let command = |os: &Os, name: Name| {
         let mut database = validated(os, &v1::DatabaseCreate { name: name.to_string(), ..request.clone() })?;
-        database.users = source.as_ref().map(|it| it.users.clone()).unwrap_or_default();
+        database.users = source.as_ref().map(|database| database.users.clone()).unwrap_or_default();
         if source.is_none() && !body.databases.is_empty() {
             database.schemas.clear();
         }

@@ -69,7 +69,8 @@ fn reply_with_list(os: &Os, key: &str, id: &str, mut query: Query, views: Vec<Va
 /// Returns a new instance's primary if it has failed: its restore was refused, or it keeps failing. As in
 /// Trove, a failed instance remains until its user deletes it.
 fn failed_primary<'a>(os: &Os, status: &'a DatabaseStatus) -> Option<&'a Member> {
-    let primary = status.members.get(&status.primary?).filter(|it| it.phase == MemberPhase::Failing)?;
+    let primary =
+        status.members.get(&status.primary?).filter(|member| member.phase == MemberPhase::Failing)?;
     let why = primary.message.as_deref().filter(|why| *why != RESTORE_AWAITS_LOG)?;
     let is_final =
         why.starts_with(RESTORE_REFUSED) || os.cluster().now().since_ms(primary.since) >= FAILING_MS_MAX;
@@ -91,9 +92,11 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     let network = database.network.map(|id| id.to_string());
     let private =
         database.addresses.iter().map(|at| json!({ "address": at, "type": "private", "network": network }));
-    let public = outside.and_then(|it| it.address).map(|at| json!({ "address": at, "type": "public" }));
+    let public =
+        outside.and_then(|outside| outside.address).map(|at| json!({ "address": at, "type": "public" }));
     let addresses: Vec<Value> = private.chain(public).collect();
-    let allowed: Vec<String> = outside.iter().flat_map(|it| &it.from).map(ToString::to_string).collect();
+    let allowed: Vec<String> =
+        outside.iter().flat_map(|outside| &outside.from).map(ToString::to_string).collect();
     let mut view = json!({
         "id": resource.id.to_string(),
         "name": os.state.display_name(subject),
@@ -126,7 +129,7 @@ fn timestamp(at: scp_model::Timestamp) -> String {
 async fn list(os: Os, mut query: Query) -> Reply {
     // Ignore `include_clustered`, because no instance belongs to a Trove cluster.
     query.flag("include_clustered")?;
-    let own = os.resources::<Database>().filter(|(it, _)| it.project == Some(os.project));
+    let own = os.resources::<Database>().filter(|(resource, _)| resource.project == Some(os.project));
     let views = own.map(|(resource, database)| view(&os, resource, database)).collect();
     reply_with_list(&os, "instances", "id", query, views)
 }
@@ -180,7 +183,7 @@ struct Update {
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let outside = find_own(&os, &id)?.1.outside.as_ref();
-    let before = outside.map(|it| it.from.iter().map(ToString::to_string).collect());
+    let before = outside.map(|outside| outside.from.iter().map(ToString::to_string).collect());
     let body: Update = body.open("instance")?;
     let public = body.access.unwrap_or_default().public(before)?;
     let access = v1::DatabaseChange { private: Some(public.is_none()), public, ..Default::default() };
@@ -200,7 +203,7 @@ struct Size {
 
 impl Size {
     fn mib(self) -> Result<Option<u64>> {
-        match self.volume_type.filter(|it| !it.is_empty()) {
+        match self.volume_type.filter(|volume_type| !volume_type.is_empty()) {
             Some(_) => Err(Fault::unsupported("A volume type for a database")),
             None => Ok(self.size.map(|gib| u64::from(gib) << 10)),
         }
@@ -224,7 +227,7 @@ async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         "resize" => {
             let Resize { flavor, volume } = input::typed(&action, body)?;
             wanted.storage_mib = volume.map(Size::mib).transpose()?.flatten();
-            if let Some(flavor) = flavor.map(|it| catalog::referenced_flavor(&os, &it)).transpose()? {
+            if let Some(flavor) = flavor.map(|flavor| catalog::referenced_flavor(&os, &flavor)).transpose()? {
                 (wanted.vcpus, wanted.memory_mib) =
                     (Some(flavor.resources.vcpus), Some(flavor.resources.memory_mib));
                 annotations = annotations.attribute(FLAVOR, Some(flavor.id.to_string()));

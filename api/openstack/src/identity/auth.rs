@@ -154,7 +154,7 @@ async fn with_password<'a>(
     address: IpAddr,
 ) -> Result<Login<'a>> {
     let user = named.find(state);
-    let is_same = |other: &NamedUser| other.find(state).map(|it| it.id) == user.map(|it| it.id);
+    let is_same = |other: &NamedUser| other.find(state).map(|user| user.id) == user.map(|user| user.id);
     let has_code = totp.is_some();
     let code = totp.filter(is_same).and_then(|totp| totp.password);
     let password = named.password.filter(|password| password.len() <= v1::PASSWORD_BYTES_MAX);

@@ -61,9 +61,9 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
     let registered = state.entries(EntryKind::Service).filter_map(|(service, entry)| {
         let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else { return None };
         let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
-            Entry::Endpoint(it) if it.enabled && it.service_id == service => {
-                let (url, region) = (expanded(&it.url, user, project)?, &it.region_id);
-                Some(json!({ "id": id, "interface": it.interface, "region": region, "region_id": region, "url": url }))
+            Entry::Endpoint(endpoint) if endpoint.enabled && endpoint.service_id == service => {
+                let (url, region) = (expanded(&endpoint.url, user, project)?, &endpoint.region_id);
+                Some(json!({ "id": id, "interface": endpoint.interface, "region": region, "region_id": region, "url": url }))
             }
             _ => None,
         });

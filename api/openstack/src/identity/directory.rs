@@ -51,19 +51,19 @@ const COLLECTIONS: [Collection; 8] = [
 ];
 
 pub(super) fn routes() -> Router<Cloud> {
-    COLLECTIONS.into_iter().fold(Router::new(), |router, it| {
-        let all = get(move |os: Os, query: Query| async move { it.list(&os, query, |_| true) })
-            .post(move |os: Os, body: Envelope| it.create(os, None, body));
+    COLLECTIONS.into_iter().fold(Router::new(), |router, collection| {
+        let all = get(move |os: Os, query: Query| async move { collection.list(&os, query, |_| true) })
+            .post(move |os: Os, body: Envelope| collection.create(os, None, body));
         let mut one: MethodRouter<Cloud> =
-            get(move |os: Os, Id(id): Id, query: Query| async move { it.show(&os, &id, query) })
-                .patch(move |os: Os, Id(id): Id, body: Envelope| it.update(os, id, body))
-                .delete(move |os: Os, Id(id): Id| it.delete(os, id));
-        if it.kind == EntryKind::Region {
-            one = one.put(move |os: Os, Id(id): Id, body: Envelope| it.create(os, Some(id), body));
+            get(move |os: Os, Id(id): Id, query: Query| async move { collection.show(&os, &id, query) })
+                .patch(move |os: Os, Id(id): Id, body: Envelope| collection.update(os, id, body))
+                .delete(move |os: Os, Id(id): Id| collection.delete(os, id));
+        if collection.kind == EntryKind::Region {
+            one = one.put(move |os: Os, Id(id): Id, body: Envelope| collection.create(os, Some(id), body));
         }
         router
-            .route(&format!("/{}", it.plural), all)
-            .route(&format!("/{}/{{{}}}", it.plural, it.kind.word()), one)
+            .route(&format!("/{}", collection.plural), all)
+            .route(&format!("/{}/{{{}}}", collection.plural, collection.kind.word()), one)
     })
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn store(
     os.may(Action::UserManage, Scope::City)?;
     let mut attempt = 1;
     loop {
-        let version = os.state.tenancy.directory.get(key).map(|it| it.version);
+        let version = os.state.tenancy.directory.get(key).map(|entry| entry.version);
         let change = ChangeDirectory { key: key.clone(), version, entry: entry(os)? };
         match os.commit(Command::ChangeDirectory(Box::new(change)), None).await {
             Err(fault) if fault.is(Code::Changed) && attempt < ATTEMPTS_MAX => attempt += 1,
@@ -125,9 +125,9 @@ impl Collection {
 
     pub(super) fn view(self, os: &Os, id: &str, entry: &Entry) -> Value {
         let mut view = merged(fields_of(os, entry), json!({ "id": id }));
-        if let Entry::Credential(it) = entry {
-            view["user_id"] = hex(it.user_id.0).into();
-            view["project_id"] = it.project_id.map(|project| hex(project.0)).into();
+        if let Entry::Credential(credential) = entry {
+            view["user_id"] = hex(credential.user_id.0).into();
+            view["project_id"] = credential.project_id.map(|project| hex(project.0)).into();
             if os.state.is_entry_suspended(&self.kind.key(id)) {
                 view["suspended"] = true.into();
             }
@@ -278,7 +278,7 @@ impl Collection {
 fn check(os: &Os, id: &str, entry: &Entry) -> Result<()> {
     match entry {
         Entry::Domain(domain) => domains::check(&os.state, id, domain),
-        Entry::Role(role) => check_name("role", &role.name, Role::ALL.into_iter().map(|it| it.name())),
+        Entry::Role(role) => check_name("role", &role.name, Role::ALL.into_iter().map(|role| role.name())),
         Entry::Group(group) => {
             check_name("group", &group.name, std::iter::empty())?;
             match os.state.entry(&EntryKind::Group.key(id)) {

@@ -86,9 +86,14 @@ pub(super) async fn list_roles(os: Os, Ids(project, group): Ids, query: Query) -
 /// the caller may not see them.
 pub(super) fn roles_of(os: &Os, project: ProjectId, holder: &Holder) -> Vec<Value> {
     let is_visible = os.allowed(Action::UserRead, Scope::City);
-    let held =
-        os.state.assignments().filter(|it| is_visible && it.project_id == project && it.holder == *holder);
-    held.filter_map(|it| Some(ROLES.view(os, &it.role_id, ROLES.find(os, &it.role_id).ok()?))).collect()
+    let held = os
+        .state
+        .assignments()
+        .filter(|assignment| is_visible && assignment.project_id == project && assignment.holder == *holder);
+    held.filter_map(|assignment| {
+        Some(ROLES.view(os, &assignment.role_id, ROLES.find(os, &assignment.role_id).ok()?))
+    })
+    .collect()
 }
 
 pub(super) fn role_reference(state: &State, id: &str) -> Value {
@@ -100,9 +105,9 @@ pub(super) fn assignment_view(state: &State, assignment: &Assignment, holder: &H
     let (key, holder) = match holder {
         Holder::User(user) => ("user", reference(state, Subject::User(*user), user.0)),
         Holder::Group(id) => match state.entry(&EntryKind::Group.key(id)) {
-            Some(Entry::Group(it)) => {
-                let domain = domains::reference(state, &it.domain_id);
-                ("group", json!({ "id": id, "name": it.name, "domain": domain }))
+            Some(Entry::Group(group)) => {
+                let domain = domains::reference(state, &group.domain_id);
+                ("group", json!({ "id": id, "name": group.name, "domain": domain }))
             }
             _ => ("group", json!({ "id": id })),
         },
@@ -115,7 +120,9 @@ pub(super) fn assignment_view(state: &State, assignment: &Assignment, holder: &H
 pub(super) fn users_of(state: &State, holder: &Holder) -> Vec<Holder> {
     let Holder::Group(group) = holder else { return vec![holder.clone()] };
     let members = state.entries(EntryKind::Membership).filter_map(|(_, entry)| match entry {
-        Entry::Membership(it) if it.group_id == *group => Some(Holder::User(it.user_id)),
+        Entry::Membership(membership) if membership.group_id == *group => {
+            Some(Holder::User(membership.user_id))
+        }
         _ => None,
     });
     members.collect()

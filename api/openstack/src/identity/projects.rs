@@ -99,10 +99,10 @@ pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
         false => users::find(&os, &user)?,
     };
     let is_admin = users::is_admin(user);
-    let extra: Vec<_> = os.state.assignments_of(user.id).map(|it| it.project_id).collect();
-    let has_role = |it: &&Project| {
-        (is_admin || user.grants.contains_key(&it.id) || extra.contains(&it.id))
-            && only.is_none_or(|id| id == it.id)
+    let extra: Vec<_> = os.state.assignments_of(user.id).map(|assignment| assignment.project_id).collect();
+    let has_role = |project: &&Project| {
+        (is_admin || user.grants.contains_key(&project.id) || extra.contains(&project.id))
+            && only.is_none_or(|id| id == project.id)
     };
     let views =
         os.state.tenancy.projects.values().filter(has_role).map(|project| view(&os, project)).collect();

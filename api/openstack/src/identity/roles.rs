@@ -155,7 +155,7 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
     let assigned = Role::shown(&os, user, project);
     let is_held = match project {
         Some(_) => assigned == Some(role),
-        None => city_role.is_some_and(|it| view::grants(user).0.contains(&it)),
+        None => city_role.is_some_and(|role| view::grants(user).0.contains(&role)),
     };
     match method {
         Method::PUT if project.is_none() && city_role.is_none() => return Err(unsupported()),
@@ -220,15 +220,18 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             let assigned = Role::shown(&os, user, project);
             let roles = Role::ALL
                 .into_iter()
-                .filter(|it| Some(*it) == assigned || is_effective && Some(*it) < assigned);
+                .filter(|role| Some(*role) == assigned || is_effective && Some(*role) < assigned);
             let user = reference(&os.state, Subject::User(user.id), user.id.0);
             views.extend(roles.map(|role| json!({ "role": role.reference(), "user": user, "scope": scope })));
         }
     }
-    for it in os.state.assignments().filter(|_| sees_all) {
-        let holders =
-            if is_effective { groups::users_of(&os.state, &it.holder) } else { vec![it.holder.clone()] };
-        views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, it, holder)));
+    for assignment in os.state.assignments().filter(|_| sees_all) {
+        let holders = if is_effective {
+            groups::users_of(&os.state, &assignment.holder)
+        } else {
+            vec![assignment.holder.clone()]
+        };
+        views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, assignment, holder)));
     }
     views.retain(|view| {
         let has =

@@ -85,7 +85,7 @@ pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
             signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
             let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
             let mut expires_at = now.plus_ms(tokens::LIFETIME_MS);
-            if state.provider_of(user).is_some_and(|it| it.issuer().is_some()) {
+            if state.provider_of(user).is_some_and(|provider| provider.issuer().is_some()) {
                 expires_at = expires_at.min(oidc_expiry(id).filter(|end| now < *end)?);
             }
             let scope = TokenScope::Project(credential.project_id?);

@@ -124,7 +124,7 @@ pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply 
 /// user's sessions, which a caller with a possibly read-only API token must not be able to cause.
 fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
     let ended =
-        os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|it| it.ended_sessions.values());
+        os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|user| user.ended_sessions.values());
     let on_record = ended.filter(|end| os.cluster().now().since_ms(**end) < ENDED_SESSION_MARGIN_MS);
     match on_record.count() < ENDED_SESSIONS_MAX / 2 {
         true => Ok(()),

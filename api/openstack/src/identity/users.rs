@@ -116,7 +116,8 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let id = os
         .create(NameScope::Users, &name, |os, free| {
             let users = os.state.tenancy.users.values();
-            let names = users.flat_map(|it| [it.name.as_str(), os.state.display_name(Subject::User(it.id))]);
+            let names =
+                users.flat_map(|user| [user.name.as_str(), os.state.display_name(Subject::User(user.id))]);
             check_name("user", &name, names)?;
             Ok(V1::post("/v1/users", &json!({ "name": free, "password": password }))
                 .annotations(annotations.clone()))

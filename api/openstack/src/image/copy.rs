@@ -106,7 +106,11 @@ impl VolumeCopy {
     }
 
     fn awaits_data(&self, os: &Os) -> bool {
-        os.state.compute.images.get(&self.image.id).is_some_and(|it| it.pending.as_ref() == Some(&self.claim))
+        os.state
+            .compute
+            .images
+            .get(&self.image.id)
+            .is_some_and(|image| image.pending.as_ref() == Some(&self.claim))
     }
 
     /// Reads the volume's data. A volume that no VM has opened equals its image or is zeros, so no replica
@@ -187,7 +191,7 @@ pub(crate) struct Copying<'a> {
 impl<'a> Copying<'a> {
     pub(crate) async fn begin(os: &mut Os, run: &Run, copies: &'a [VolumeCopy]) -> Result<Self> {
         // A resumed copy was already accepted, so do not refuse it for lack of an upload slot.
-        let is_resumed = copies.iter().any(|it| it.is_resumed(run));
+        let is_resumed = copies.iter().any(|copy| copy.is_resumed(run));
         let place = upload_place(os, copies.first().map(|copy| copy.image.project).into());
         let place = if is_resumed { place.ok() } else { Some(place?) };
         let mut opened = Vec::new();
@@ -215,14 +219,15 @@ impl<'a> Copying<'a> {
             }
             registered?;
         }
-        let volumes = copies.iter().filter_map(|it| os.state.spec_of::<Volume>(it.volume));
-        run.expect_bytes(volumes.map(|it| it.size_mib << 20).sum());
+        let volumes = copies.iter().filter_map(|copy| os.state.spec_of::<Volume>(copy.volume));
+        run.expect_bytes(volumes.map(|volume| volume.size_mib << 20).sum());
         Ok(Self { copies, opened, _place: place })
     }
 
     /// Succeeds if all images are complete. The failure of one does not stop the others.
     pub(crate) async fn fill(self, os: &mut Os, run: &Run) -> Result<()> {
-        let transfers: Vec<_> = self.opened.into_iter().map(|(it, data)| it.run(os.clone(), data)).collect();
+        let transfers: Vec<_> =
+            self.opened.into_iter().map(|(copy, data)| copy.run(os.clone(), data)).collect();
         let mut outcomes = join_all(transfers).await;
         os.catch_up(0).await?;
         for copy in self.copies {

@@ -65,7 +65,7 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
     let command = |os: &Os, name: Name| {
         // Skip the residency check for a copy that inherits its volume's data class, because the volume was
         // already checked.
-        let inherits = |it: &ImageChange| matches!(it, ImageChange::ClassOf(volume) if os.state.class_of_copy(*volume).is_some());
+        let inherits = |change: &ImageChange| matches!(change, ImageChange::ClassOf(volume) if os.state.class_of_copy(*volume).is_some());
         if pending != Pending::Queued && !changes.iter().any(inherits) {
             may_be_here(os, &About { id, project, name: name.clone(), visibility })?;
         }
@@ -86,7 +86,9 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
 /// claimed it is down or has restarted since.
 pub(super) fn is_abandoned(os: &Os, id: ImageId, node: NodeId, since: Timestamp) -> bool {
     let mut operations = os.state.operations.all();
-    if let Some(own) = operations.find(|it| it.may_store(id) && it.ended_at.is_none_or(|at| since <= at)) {
+    if let Some(own) = operations
+        .find(|operation| operation.may_store(id) && operation.ended_at.is_none_or(|at| since <= at))
+    {
         return own.ended_at.is_some();
     }
     let live = os.cluster().live_nodes().remove(&node);
@@ -187,9 +189,9 @@ async fn deleted(os: &Os, id: ImageId) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let snapshot = os.cluster().read(Consistency::Stale).await;
-        if snapshot
-            .is_ok_and(|it| it.state.index >= os.state.index && !it.state.compute.images.contains_key(&id))
-        {
+        if snapshot.is_ok_and(|snapshot| {
+            snapshot.state.index >= os.state.index && !snapshot.state.compute.images.contains_key(&id)
+        }) {
             return;
         }
     }
@@ -197,7 +199,7 @@ async fn deleted(os: &Os, id: ImageId) {
 
 pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: Request) -> Reply {
     let image = find_own(&os, &id)?.clone();
-    if headers.get(header::CONTENT_TYPE).is_some_and(|it| it != "application/octet-stream") {
+    if headers.get(header::CONTENT_TYPE).is_some_and(|value| value != "application/octet-stream") {
         return Err(Fault::new(415, "An image's data has the type application/octet-stream."));
     }
     let status = status(&os, &image);
@@ -265,7 +267,7 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
     }
     os.export(Subject::Image(image.id)).await?;
     let mut response = os.bytes(image.content.size_bytes, read_image(&os, image).await?);
-    let md5 = image.checksums.as_ref().and_then(|it| HeaderValue::try_from(&it.md5).ok());
+    let md5 = image.checksums.as_ref().and_then(|checksums| HeaderValue::try_from(&checksums.md5).ok());
     response.headers_mut().extend(md5.map(|md5| (header::HeaderName::from_static("content-md5"), md5)));
     Ok(response)
 }

@@ -76,7 +76,7 @@ impl Edit {
                 let is_firmware = |value: &&String| key == FIRMWARE && is_possible_firmware(os, image, value);
                 value
                     .iter()
-                    .filter(|it| !is_firmware(it))
+                    .filter(|value| !is_firmware(value))
                     .try_for_each(|value| check_property(key, value))?;
                 self.annotations.metadata.insert(key.to_owned(), value);
             }
@@ -95,7 +95,7 @@ impl Edit {
             _ => return Err(Fault::unsupported(&format!("The visibility {}", shown(&name)))),
         });
         let members =
-            image.filter(|_| name != "shared").into_iter().flat_map(|it| it.settings.members.keys());
+            image.filter(|_| name != "shared").into_iter().flat_map(|image| image.settings.members.keys());
         self.changes.extend(members.map(|member| ImageChange::Member(*member, None)));
         self.attribute(VISIBILITY, Some(name));
         Ok(())
@@ -144,7 +144,8 @@ pub(crate) fn check_property(key: &str, value: &str) -> Result<()> {
 
 /// Reads a JSON patch in either of Glance's two media types.
 pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) -> Result<Edit> {
-    let media_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let media_type =
+        headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let read = match media_type.split(';').next().unwrap_or_default().trim() {
         "application/openstack-images-v2.1-json-patch" => named_operation,
         "application/openstack-images-v2.0-json-patch" => keyed_operation,

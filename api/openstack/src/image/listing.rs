@@ -23,7 +23,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
         let is_foreign = image.project != os.project && image.visibility == Visibility::Private;
         membership
             .filter(|_| is_foreign)
-            .is_none_or(|it| member_status == "all" || status_name(*it) == member_status)
+            .is_none_or(|member| member_status == "all" || status_name(*member) == member_status)
     };
     let mut views: Vec<Value> = visible(&os).filter(is_listed).map(|image| view(&os, image)).collect();
     filter(query, &mut views)?;
@@ -50,9 +50,9 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
     for (key, text) in query.rest() {
         match (key.as_str(), text.as_str()) {
             ("visibility", "all") => {}
-            ("tag", _) => {
-                views.retain(|view| view["tags"].as_array().is_some_and(|it| it.iter().any(|it| *it == text)))
-            }
+            ("tag", _) => views.retain(|view| {
+                view["tags"].as_array().is_some_and(|tags| tags.iter().any(|tag| *tag == text))
+            }),
             ("created_at" | "updated_at", _) => filter_by_time(views, &key, &text)?,
             _ => {
                 let wanted: Vec<&str> = match text.strip_prefix("in:") {

@@ -24,12 +24,14 @@ pub(super) fn status_name(membership: Membership) -> &'static str {
 /// Lists the image's members. A member sees only itself.
 fn members<'a>(os: &'a Os, image: &'a Image) -> impl Iterator<Item = ProjectId> + 'a {
     let is_owner = os.allowed(Action::ImageRead, Scope::Project(image.project));
-    let existing = image.settings.members.keys().filter(|it| os.state.tenancy.projects.contains_key(*it));
+    let existing =
+        image.settings.members.keys().filter(|project| os.state.tenancy.projects.contains_key(*project));
     existing.copied().filter(move |member| is_owner || *member == os.project)
 }
 
 fn member(os: &Os, image: &Image, text: &str) -> Result<ProjectId> {
-    let found = members(os, image).find(|member| text.parse::<ProjectId>().is_ok_and(|it| it == *member));
+    let found =
+        members(os, image).find(|member| text.parse::<ProjectId>().is_ok_and(|project| project == *member));
     found.ok_or_else(|| Fault::not_found("Member", text))
 }
 
@@ -73,7 +75,8 @@ pub(super) async fn add(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let image = find_own(&os, &id)?;
     must_be_shared(&os, image)?;
     let text: String = body.open("member")?;
-    let project = text.parse().ok().filter(|it: &ProjectId| os.state.tenancy.projects.contains_key(it));
+    let project =
+        text.parse().ok().filter(|project: &ProjectId| os.state.tenancy.projects.contains_key(project));
     let project = project.ok_or_else(|| Fault::not_found("Project", &text).with_status(400))?;
     if image.settings.members.contains_key(&project) {
         return Err(Fault::conflict(format!(
@@ -100,7 +103,7 @@ pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envel
     os.may(Action::ImageManage, Scope::Project(project))?;
     let body: Answer = typed("member", body.into())?;
     let all = [Membership::Pending, Membership::Accepted, Membership::Rejected];
-    let membership = all.into_iter().find(|it| status_name(*it) == body.status);
+    let membership = all.into_iter().find(|membership| status_name(*membership) == body.status);
     let membership = membership.filter(|_| body.member.as_ref().is_none_or(|member| *member == text));
     let membership = membership
         .ok_or_else(|| Fault::bad_request("A member's status is pending, accepted or rejected."))?;

@@ -95,7 +95,7 @@ fn is_visible(os: &Os, image: &Image) -> bool {
 
 /// The images that the caller may see, the oldest first.
 pub(super) fn visible(os: &Os) -> impl Iterator<Item = &Image> {
-    let mut images: Vec<_> = os.state.compute.images.values().filter(|it| is_visible(os, it)).collect();
+    let mut images: Vec<_> = os.state.compute.images.values().filter(|image| is_visible(os, image)).collect();
     images.sort_by_key(|image| image.created_at);
     images.into_iter()
 }
@@ -116,7 +116,9 @@ pub(super) fn status(os: &Os, image: &Image) -> &'static str {
     match &image.pending {
         None if image.settings.is_deactivated => "deactivated",
         None => "active",
-        Some(Pending::InReplicas) if os.state.snapshot_of(image).is_none_or(|it| it.holders.is_empty()) => {
+        Some(Pending::InReplicas)
+            if os.state.snapshot_of(image).is_none_or(|snapshot| snapshot.holders.is_empty()) =>
+        {
             "killed"
         }
         Some(Pending::InReplicas) if is_of_cinder(image) => "active",

@@ -55,7 +55,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 }
 
 async fn list(os: Os, query: Query) -> Reply {
-    let views = parts::all(&os).filter(|it| it.has(PART)).map(view).collect();
+    let views = parts::all(&os).filter(|part| part.has(PART)).map(view).collect();
     parts::reply_with_list(&os, "listeners", query, views, &["protocol", "protocol_port", "default_pool_id"])
 }
 
@@ -85,7 +85,7 @@ struct NewListener {
 /// Adds a listener to an Octavia load balancer, and returns the id of the platform load balancer that holds the listener.
 async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange) -> Result<ResourceId> {
     let edited = edit(os, first, |before, spec| {
-        if before.group().iter().any(|it| it.port() == Some(port)) {
+        if before.group().iter().any(|balancer| balancer.port() == Some(port)) {
             return Err(Fault::conflict(format!("Another listener of the load balancer has port {port}.")));
         }
         before.must_lack(PART)?;
@@ -94,7 +94,7 @@ async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange)
     })
     .await;
     let balancer = super::find(os, &first.to_string())?;
-    let is_added = balancer.group().iter().any(|it| it.port() == Some(port));
+    let is_added = balancer.group().iter().any(|balancer| balancer.port() == Some(port));
     if edited.is_ok() || is_added || !balancer.has(PART) || balancer.spec.vip_port().is_none() {
         return edited.map(|()| first);
     }

@@ -31,7 +31,8 @@ fn place(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
 }
 
 fn view(balancer: Balancer<'_>, vm: &Vm, health: &[v1::MemberHealth]) -> Value {
-    let healthy = health.iter().find(|it| it.vm.id == vm.id.to_string()).and_then(|it| it.healthy);
+    let healthy =
+        health.iter().find(|health| health.vm.id == vm.id.to_string()).and_then(|health| health.healthy);
     let (address, subnet) = place(balancer.os, vm).unzip();
     let own = json!({
         "address": address,

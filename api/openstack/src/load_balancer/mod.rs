@@ -63,19 +63,23 @@ fn find<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
 /// Finds an Octavia load balancer, which is represented by the first of the platform's load balancers that
 /// make it up.
 fn find_first<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
-    Some(find(os, id)?).filter(|it| it.is_first()).ok_or_else(|| Fault::not_found("Load balancer", id))
+    Some(find(os, id)?)
+        .filter(|balancer| balancer.is_first())
+        .ok_or_else(|| Fault::not_found("Load balancer", id))
 }
 
 /// The platform's load balancers at a VIP port, the oldest first.
 pub(super) fn at_port(state: &State, port: ResourceId) -> Vec<(&Resource, &LoadBalancer)> {
     let mut all: Vec<_> = state.balancers_at(port).collect();
-    all.sort_by_key(|(it, _)| (it.created_at, it.id));
+    all.sort_by_key(|(resource, _)| (resource.created_at, resource.id));
     all
 }
 
 fn subnet_at(os: &Os, network: ResourceId, address: IpAddr) -> Option<&Resource> {
     let mut subnets = os.state.each::<Subnet>();
-    subnets.find(|(_, subnet)| subnet.network == network && subnet.range.contains(address)).map(|(it, _)| it)
+    subnets
+        .find(|(_, subnet)| subnet.network == network && subnet.range.contains(address))
+        .map(|(resource, _)| resource)
 }
 
 fn view(balancer: Balancer<'_>) -> Value {
@@ -85,8 +89,12 @@ fn view(balancer: Balancer<'_>) -> Value {
     let public = || router_addresses(&os.state).into_iter().next();
     let network = private.or(os.state.app_settings().address).map(|(network, _)| network.to_string());
     let group = balancer.group();
-    let references = |part: Part| group.iter().flat_map(|it| it.references(part)).collect::<Vec<_>>();
-    let statuses = group.iter().filter(|it| it.has(Part::Listener)).map(|it| it.operating_status());
+    let references =
+        |part: Part| group.iter().flat_map(|balancer| balancer.references(part)).collect::<Vec<_>>();
+    let statuses = group
+        .iter()
+        .filter(|balancer| balancer.has(Part::Listener))
+        .map(|balancer| balancer.operating_status());
     let status = statuses.reduce(|one, other| if one == other { one } else { "DEGRADED" });
     let view = json!({
         "id": resource.id.to_string(),
@@ -110,7 +118,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 
 async fn list(os: Os, query: Query) -> Reply {
     let fields = ["vip_address", "vip_network_id", "vip_subnet_id", "vip_port_id", "provider"];
-    let views = parts::all(&os).filter(|it| it.is_first()).map(view).collect();
+    let views = parts::all(&os).filter(|part| part.is_first()).map(view).collect();
     parts::reply_with_list(&os, "loadbalancers", query, views, &fields)
 }
 
@@ -168,7 +176,7 @@ impl NewBalancer {
         // a VIP port is created (from format level 4 on), or if the network has just one IPv4 subnet.
         let is_certain = || {
             os.state.level >= Level::FOURTH
-                || os.state.subnets_of(network).filter(|it| it.range.is_ipv4()).count() == 1
+                || os.state.subnets_of(network).filter(|subnet| subnet.range.is_ipv4()).count() == 1
         };
         let fits = |subnet: &Subnet| {
             let has_address = self.vip_address.map_or_else(is_certain, |at| subnet.range.contains(at.into()));
@@ -255,15 +263,15 @@ async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     query.finish()?;
     let balancer = find_first(&os, &id)?;
     let (port, mut group) = (balancer.spec.vip_port(), balancer.group());
-    if group.iter().any(|it| it.has(Part::Listener)) && !cascades {
+    if group.iter().any(|balancer| balancer.has(Part::Listener)) && !cascades {
         return Err(Fault::bad_request(format!(
             "Load balancer {id} has a listener. Delete it first, or use cascade."
         )));
     }
     // Delete the oldest platform load balancer last, because it has the id that a retry would look up. But
     // try a deletion-protected one first, so that its refusal leaves all of them intact.
-    group.sort_by_key(|it| it.resource.is_protected);
-    let ids: Vec<ResourceId> = group.into_iter().rev().map(|it| it.resource.id).collect();
+    group.sort_by_key(|balancer| balancer.resource.is_protected);
+    let ids: Vec<ResourceId> = group.into_iter().rev().map(|balancer| balancer.resource.id).collect();
     for id in ids {
         os.run(V1::delete(format!("/v1/load-balancers/{id}"))).await?;
     }

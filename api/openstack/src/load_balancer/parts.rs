@@ -69,7 +69,9 @@ pub(super) fn all(os: &Os) -> impl Iterator<Item = Balancer<'_>> {
 
 /// Finds the load balancer that owns the part (such as a listener or pool) with this id.
 pub(super) fn find<'a>(os: &'a Os, part: Part, id: &str) -> Result<Balancer<'a>> {
-    all(os).find(|it| it.has(part) && it.id_of(part) == id).ok_or_else(|| Fault::not_found(part.noun(), id))
+    all(os)
+        .find(|balancer| balancer.has(part) && balancer.id_of(part) == id)
+        .ok_or_else(|| Fault::not_found(part.noun(), id))
 }
 
 impl<'a> Balancer<'a> {

@@ -55,7 +55,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 }
 
 async fn list(os: Os, query: Query) -> Reply {
-    let views = parts::all(&os).filter(|it| it.has(PART)).map(view).collect();
+    let views = parts::all(&os).filter(|part| part.has(PART)).map(view).collect();
     parts::reply_with_list(&os, "pools", query, views, &["protocol", "lb_algorithm"])
 }
 
@@ -78,7 +78,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewPool = open(body, "pool", &fixed())?;
     let listener =
         body.listener_id.as_deref().ok_or_else(|| Fault::unsupported("A pool without listener_id"))?;
-    let (id, group) = parts::find(&os, Part::Listener, listener).map(|it| (it.resource.id, it.group_id()))?;
+    let (id, group) = parts::find(&os, Part::Listener, listener)
+        .map(|listener| (listener.resource.id, listener.group_id()))?;
     if body.loadbalancer_id.as_ref().is_some_and(|named| *named != group.to_string()) {
         return Err(Fault::bad_request("The listener belongs to another load balancer."));
     }
@@ -105,7 +106,8 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
     let body: Update = open(body, "pool", &fixed())?;
     edit(&mut os, balancer, |_, spec| {
-        spec.is_round_robin = body.lb_algorithm.map_or(spec.is_round_robin, |it| it == Algorithm::RoundRobin);
+        spec.is_round_robin =
+            body.lb_algorithm.map_or(spec.is_round_robin, |algorithm| algorithm == Algorithm::RoundRobin);
         PART.texts(&[("name", &body.name), ("description", &body.description)])
     })
     .await?;

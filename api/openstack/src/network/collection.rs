@@ -58,7 +58,9 @@ async fn index<C: Collection>(os: Os, mut query: Query) -> Reply {
     let named = [query.take_all("project_id"), query.take_all("tenant_id")].concat();
     let projects: Vec<ProjectId> = named.iter().filter_map(|text| text.parse().ok()).collect();
     let mut views = C::views(&os, &mut query, &projects)?;
-    views.retain(|view| named.is_empty() || projects.iter().any(|it| view["project_id"] == hex(it.0)));
+    views.retain(|view| {
+        named.is_empty() || projects.iter().any(|project| view["project_id"] == hex(project.0))
+    });
     os.list(&format!("{}s", C::KEY), query, views, &[&COMMON_FIELDS[..], C::FIELDS].concat())
 }
 

@@ -49,7 +49,10 @@ impl Body {
             target.ok_or_else(|| Fault::bad_request(format!("Port {id} has no such IPv4 address.")))?;
         let router = os.state.router_of(port.network).filter(|(_, router)| has_gateway_in(router, external));
         let subnets = router.map(|(_, router)| os.state.connected_subnets(router)).unwrap_or_default();
-        if !subnets.iter().any(|(_, it)| it.network == port.network && it.range.contains(target.into())) {
+        if !subnets
+            .iter()
+            .any(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target.into()))
+        {
             let why = format!("No router connects the subnet of port {id} to external network {external}.");
             return Err(Fault::new(404, why).of_type("ExternalGatewayForFloatingIPNotFound"));
         }
@@ -88,11 +91,15 @@ impl Collection for FloatingIps {
         &["floating_ip_address", "floating_network_id", "port_id", "fixed_ip_address", "router_id", "status"];
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
-        Ok(os.resources::<FloatingIp>().map(|(it, floating)| floating_view(os, it, floating)).collect())
+        Ok(os
+            .resources::<FloatingIp>()
+            .map(|(resource, floating)| floating_view(os, resource, floating))
+            .collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
-        os.resource::<FloatingIp>("Floating IP", id).map(|(it, floating)| floating_view(os, it, floating))
+        os.resource::<FloatingIp>("Floating IP", id)
+            .map(|(resource, floating)| floating_view(os, resource, floating))
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
@@ -111,9 +118,9 @@ impl Collection for FloatingIps {
         let body = merged(own, body.target(os, external)?.unwrap_or_default());
         common.name = Some("floating-ip".into());
         let created = common.create(os, Kind::FloatingIp, project, body).await;
-        created.map_err(
-            |it| if it.is(Code::LimitReached) { it.of_type("IpAddressGenerationFailure") } else { it },
-        )
+        created.map_err(|error| {
+            if error.is(Code::LimitReached) { error.of_type("IpAddressGenerationFailure") } else { error }
+        })
     }
 
     async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {

@@ -47,20 +47,20 @@ impl Body {
     /// Finds the external network that the `provider:*` attributes name, and checks that their values match that network.
     fn provider(&self, os: &Os) -> Result<Option<ResourceId>> {
         let Some(name) = &self.physical_network else {
-            let is_tunnel = self.network_type.as_deref().is_none_or(|it| it == "vxlan");
+            let is_tunnel = self.network_type.as_deref().is_none_or(|network_type| network_type == "vxlan");
             refuse(&[
                 ("provider:network_type", !is_tunnel),
                 ("provider:segmentation_id", self.segmentation_id.is_some()),
             ])?;
             return Ok(None);
         };
-        let found = os.state.find_resource(Kind::ExternalNetwork, None, name).map(|it| it.id);
+        let found = os.state.find_resource(Kind::ExternalNetwork, None, name).map(|resource| resource.id);
         let id = found.ok_or_else(|| {
             Fault::bad_request("provider:physical_network is not the name of an external network.")
         })?;
         let vlan = vlan(os, id);
-        let has_other_type = self.network_type.as_deref().is_some_and(|it| it != network_type(vlan));
-        if has_other_type || self.segmentation_id.is_some_and(|it| Some(it) != vlan.map(u32::from)) {
+        let has_other_type = self.network_type.as_deref().is_some_and(|asked| asked != network_type(vlan));
+        if has_other_type || self.segmentation_id.is_some_and(|id| Some(id) != vlan.map(u32::from)) {
             let actual = vlan.map_or_else(|| "flat".to_owned(), |vlan| format!("VLAN {vlan}"));
             return Err(Fault::bad_request(format!("External network {name} is {actual}.")));
         }
@@ -161,14 +161,16 @@ impl Collection for Networks {
         &["admin_state_up", "status", "shared", "router:external", "mtu", "port_security_enabled"];
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
-        let external = os.resources::<ExternalNetwork>().map(|(it, _)| external_view(os, it));
-        Ok(external.chain(os.resources::<Network>().map(|(it, spec)| own_view(os, it, *spec))).collect())
+        let external = os.resources::<ExternalNetwork>().map(|(resource, _)| external_view(os, resource));
+        Ok(external
+            .chain(os.resources::<Network>().map(|(resource, spec)| own_view(os, resource, *spec)))
+            .collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
         match external_network(os, id) {
             Ok(external) => Ok(external_view(os, external)),
-            Err(_) => own_network(os, id).map(|(it, spec)| own_view(os, it, *spec)),
+            Err(_) => own_network(os, id).map(|(resource, spec)| own_view(os, resource, *spec)),
         }
     }
 
@@ -186,7 +188,10 @@ impl Collection for Networks {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
         let key = any_network(os, id)?.key();
         let external = os.state.bridged_to(key.id);
-        refuse(&[("provider:physical_network", body.provider(os)?.is_some_and(|it| Some(it) != external))])?;
+        refuse(&[(
+            "provider:physical_network",
+            body.provider(os)?.is_some_and(|provider| Some(provider) != external),
+        )])?;
         if key.kind == Kind::Network {
             let body = body.for_v1(os, external)?;
             return common.update(os, key.kind, key.id, body).await;

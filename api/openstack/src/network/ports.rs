@@ -83,8 +83,8 @@ impl FixedIp {
         let address =
             address.map_err(|_| Fault::bad_request("Invalid input for fixed_ips: not an IP address."))?;
         match (subnet, address) {
-            (Some((_, it)), _)
-                if it.network != network || address.is_some_and(|at| !it.range.contains(at)) =>
+            (Some((_, subnet)), _)
+                if subnet.network != network || address.is_some_and(|at| !subnet.range.contains(at)) =>
             {
                 Err(Fault::bad_request(
                     "A fixed IP's subnet is in another network, or does not have its address.",
@@ -108,7 +108,10 @@ impl Body {
             return Err(Fault::bad_request(format!("'device_id' and 'device_owner' cannot be set. {how}")));
         }
         refuse(&[
-            ("binding:vnic_type", given(self.vnic_type.as_deref()).is_some_and(|it| it != "normal")),
+            (
+                "binding:vnic_type",
+                given(self.vnic_type.as_deref()).is_some_and(|vnic_type| vnic_type != "normal"),
+            ),
             ("binding:host_id", is_set(&self.host_id)),
             ("binding:profile", is_set(&self.profile)),
             ("extra_dhcp_opts", is_set(&self.extra_dhcp_opts)),
@@ -130,8 +133,9 @@ impl Body {
 
     /// Builds the attribute [`PAIRS_WITH_PREFIX`], if the body has `allowed_address_pairs`.
     fn pair_attribute(&self) -> Option<(String, Option<String>)> {
-        let written = self.allowed_address_pairs.as_ref()?.iter().filter(|it| it.ip_address.contains('/'));
-        let single = written.filter_map(|it| it.ip_address.parse::<IpRange>().ok()?.single());
+        let written =
+            self.allowed_address_pairs.as_ref()?.iter().filter(|pair| pair.ip_address.contains('/'));
+        let single = written.filter_map(|pair| pair.ip_address.parse::<IpRange>().ok()?.single());
         let text = single.map(|address| address.to_string()).collect::<Vec<_>>().join(" ");
         Some((PAIRS_WITH_PREFIX.into(), Some(text).filter(|text| !text.is_empty())))
     }
@@ -171,7 +175,7 @@ fn attributes(state: &State, id: ResourceId, port: &Port) -> Value {
     let with_prefix = annotations.attribute(PAIRS_WITH_PREFIX).unwrap_or_default();
     let pair = |pair: &AddressPair| {
         let bare = pair.range.single().map(|at| at.to_string());
-        let bare = bare.filter(|at| with_prefix.split(' ').all(|it| it != at));
+        let bare = bare.filter(|at| with_prefix.split(' ').all(|listed| listed != at));
         let address = bare.unwrap_or_else(|| pair.range.to_string());
         json!({ "ip_address": address, "mac_address": mac_text(pair.mac.unwrap_or(mac)) })
     };
@@ -243,10 +247,13 @@ fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> 
     may_manage(os, router.project.unwrap_or_default())?;
     let is_same = |field: &String, value: &Value| match (field.as_str(), value.as_array().map(Vec::as_slice))
     {
-        ("fixed_ips", Some([Value::Object(only)])) => only.iter().all(|(key, it)| now[field][0][key] == *it),
+        ("fixed_ips", Some([Value::Object(only)])) => {
+            only.iter().all(|(key, value)| now[field][0][key] == *value)
+        }
         _ => now[field] == *value,
     };
-    let changes_nothing = body.as_object().is_some_and(|body| body.iter().all(|(key, it)| is_same(key, it)));
+    let changes_nothing =
+        body.as_object().is_some_and(|body| body.iter().all(|(key, value)| is_same(key, value)));
     if changes_nothing { Ok(()) } else { Err(is_interface(id)) }
 }
 
@@ -254,9 +261,11 @@ fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> 
 fn has_fixed_ip(view: &Value, filter: &str) -> Result<bool> {
     let mut all = view["fixed_ips"].as_array().into_iter().flatten();
     match filter.split_once('=') {
-        Some((key @ ("ip_address" | "subnet_id"), text)) => Ok(all.any(|it| it[key] == text)),
+        Some((key @ ("ip_address" | "subnet_id"), text)) => Ok(all.any(|fixed_ip| fixed_ip[key] == text)),
         Some(("ip_address_substr", text)) => {
-            Ok(all.any(|it| it["ip_address"].as_str().is_some_and(|address| address.contains(text))))
+            Ok(all.any(|fixed_ip| {
+                fixed_ip["ip_address"].as_str().is_some_and(|address| address.contains(text))
+            }))
         }
         _ => Err(Fault::bad_request("A fixed_ips filter is ip_address=, ip_address_substr= or subnet_id=.")),
     }
@@ -285,7 +294,7 @@ impl Collection for Ports {
         let own = os
             .resources::<Port>()
             .filter(|(_, port)| may_match(port))
-            .map(|(it, port)| own_view(os, it, port));
+            .map(|(resource, port)| own_view(os, resource, port));
         let mut views: Vec<Value> = interface_views(os).chain(own).collect();
         views.retain(|view| devices.is_empty() || devices.iter().any(|device| view["device_id"] == *device));
         // `fixed_ips` filters with the same key are combined with OR, and those with different keys with AND.
@@ -294,15 +303,15 @@ impl Collection for Ports {
         for key in ["ip_address=", "ip_address_substr=", "subnet_id="] {
             let same: Vec<_> = filters.iter().filter(|filter| filter.starts_with(key)).collect();
             views.retain(|view| {
-                same.is_empty() || same.iter().any(|it| has_fixed_ip(view, it).unwrap_or(false))
+                same.is_empty() || same.iter().any(|filter| has_fixed_ip(view, filter).unwrap_or(false))
             });
         }
         Ok(views)
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
-        let own = os.resource::<Port>("Port", id).map(|(it, port)| own_view(os, it, port));
-        own.or_else(|missing| interface_views(os).find(|it| it["id"] == id).ok_or(missing))
+        let own = os.resource::<Port>("Port", id).map(|(resource, port)| own_view(os, resource, port));
+        own.or_else(|missing| interface_views(os).find(|view| view["id"] == id).ok_or(missing))
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {

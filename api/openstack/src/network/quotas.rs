@@ -67,8 +67,9 @@ async fn details(os: Os, Id(id): Id) -> Reply {
         KINDS.iter().map(|(name, kind)| ((*name).to_owned(), of_kind(*kind))).collect();
     let groups = os
         .resources::<scp_model::network::spec::SecurityGroup>()
-        .filter(|(it, _)| it.project == Some(project));
-    let rules = groups.map(|(it, group)| scp_state::resources::rules::all_rules(it.id, group).len() as u64);
+        .filter(|(resource, _)| resource.project == Some(project));
+    let rules = groups
+        .map(|(resource, group)| scp_state::resources::rules::all_rules(resource.id, group).len() as u64);
     quota.insert(RULES.into(), detail(json!(-1), rules.sum()));
     ok(&json!({ "quota": quota }))
 }
@@ -86,7 +87,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let project = os.project_or_own(Some(&id))?;
     let mut body: Map<String, Value> = body.open("quota")?;
     let [force, check_limit] =
-        ["force", "check_limit"].map(|key| body.remove(key).and_then(|it| it.as_bool()));
+        ["force", "check_limit"].map(|key| body.remove(key).and_then(|value| value.as_bool()));
     let checks_usage = force == Some(false) || check_limit == Some(true);
     let mut limits = Vec::new();
     for (name, value) in body.into_iter().filter(|(name, value)| !(name == RULES && *value == -1)) {

@@ -56,11 +56,12 @@ impl Body {
         let gateway = self.external_gateway_info.as_ref().and_then(Option::as_ref);
         refuse(&[
             ("availability_zone_hints", is_set(&self.availability_zone_hints)),
-            ("external_fixed_ips", gateway.is_some_and(|it| is_set(&it.external_fixed_ips))),
+            ("external_fixed_ips", gateway.is_some_and(|gateway| is_set(&gateway.external_fixed_ips))),
         ])?;
-        let network = gateway.and_then(|it| given(it.network_id.as_deref()));
-        let network = network.map(|id| external_network(os, id).map(|it| it.id.to_string())).transpose()?;
-        let snat = gateway.and_then(|it| it.enable_snat);
+        let network = gateway.and_then(|gateway| given(gateway.network_id.as_deref()));
+        let network =
+            network.map(|id| external_network(os, id).map(|network| network.id.to_string())).transpose()?;
+        let snat = gateway.and_then(|gateway| gateway.enable_snat);
         if network.is_none() && snat.is_some() {
             return Err(Fault::bad_request("'external_gateway_info' needs 'network_id'."));
         }
@@ -82,7 +83,7 @@ pub(super) fn has_gateway_in(router: &Router, external: ResourceId) -> bool {
 }
 
 fn router_view(os: &Os, resource: &Resource, router: &Router) -> Value {
-    let mut external = os.resources::<ExternalNetwork>().map(|(it, _)| it.id);
+    let mut external = os.resources::<ExternalNetwork>().map(|(resource, _)| resource.id);
     let gateway = external.find(|id| has_gateway_in(router, *id)).map(|id| {
         json!({ "network_id": id.to_string(), "enable_snat": router.has_way_out, "external_fixed_ips": [] })
     });
@@ -102,7 +103,7 @@ fn check_no_floating_ip(state: &State, subnets: &[(ResourceId, &Subnet)], error_
     let leads_there = |floating: &FloatingIp| {
         let port = state.spec_of::<Port>(floating.port?)?;
         let target = floating.target(port)?.into();
-        subnets.iter().find(|(_, it)| it.network == port.network && it.range.contains(target))?;
+        subnets.iter().find(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target))?;
         floating.address
     };
     match state.each::<FloatingIp>().find_map(|(_, floating)| leads_there(floating)) {
@@ -126,11 +127,11 @@ impl Collection for Routers {
     const FIELDS: &[&str] = &["admin_state_up", "status"];
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
-        Ok(os.resources::<Router>().map(|(it, router)| router_view(os, it, router)).collect())
+        Ok(os.resources::<Router>().map(|(resource, router)| router_view(os, resource, router)).collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
-        os.resource::<Router>("Router", id).map(|(it, router)| router_view(os, it, router))
+        os.resource::<Router>("Router", id).map(|(resource, router)| router_view(os, resource, router))
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
@@ -194,7 +195,7 @@ fn subnet_of_port(os: &Os, id: &str) -> Result<(ResourceId, ResourceId)> {
     }
     let mut subnets = os.state.subnets_by_id(port.network);
     match (
-        subnets.find(|(_, it)| port.addresses.iter().any(|at| it.range.contains(*at))),
+        subnets.find(|(_, subnet)| port.addresses.iter().any(|at| subnet.range.contains(*at))),
         port.addresses.len(),
     ) {
         (Some((subnet, _)), 1) => Ok((subnet, resource.id)),
@@ -226,11 +227,11 @@ async fn remove_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let body: Interface = input::typed("interface", body.0.into())?;
     let (subnet, port) = (given(body.subnet_id.as_deref()), given(body.port_id.as_deref()));
     let named = subnet.or(port).ok_or_else(|| Fault::bad_request("Specify 'subnet_id' or 'port_id'."))?;
-    let is_named = |it: ResourceId| {
-        subnet.is_none_or(|subnet| it.to_string() == subnet)
-            && port.is_none_or(|port| interface_id(resource.id, router, it).to_string() == port)
+    let is_named = |id: ResourceId| {
+        subnet.is_none_or(|subnet| id.to_string() == subnet)
+            && port.is_none_or(|port| interface_id(resource.id, router, id).to_string() == port)
     };
-    let found = os.state.connected_subnets(router).into_iter().find(|(it, _)| is_named(*it));
+    let found = os.state.connected_subnets(router).into_iter().find(|(id, _)| is_named(*id));
     let (subnet, spec) = found.ok_or_else(|| Fault::not_found("Router interface", named))?;
     check_no_floating_ip(&os.state, &[(subnet, spec)], "RouterInterfaceInUseByFloatingIP")?;
     if let Some(route) = router.options.routes.iter().find(|route| spec.range.contains(route.via)) {

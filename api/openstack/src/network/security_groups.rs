@@ -33,7 +33,7 @@ struct Body {
 }
 
 fn stored_default(os: &Os, project: ProjectId) -> Option<ResourceId> {
-    os.state.find_resource(Kind::SecurityGroup, Some(project), DEFAULT).map(|it| it.id)
+    os.state.find_resource(Kind::SecurityGroup, Some(project), DEFAULT).map(|resource| resource.id)
 }
 
 /// Returns a stand-in for the default security group of a visible project that does not have one yet.
@@ -60,7 +60,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
 pub(super) fn groups<'a>(os: &'a Os, projects: &[ProjectId]) -> Vec<Cow<'a, Resource>> {
     let projects: std::collections::BTreeSet<_> = projects.iter().copied().chain([os.project]).collect();
     let future = projects.into_iter().filter_map(|project| future_default(os, project)).map(Cow::Owned);
-    future.chain(os.resources::<SecurityGroup>().map(|(it, _)| Cow::Borrowed(it))).collect()
+    future.chain(os.resources::<SecurityGroup>().map(|(resource, _)| Cow::Borrowed(resource))).collect()
 }
 
 /// The projects whose not yet created default groups the caller may see.
@@ -69,8 +69,9 @@ pub(super) fn visible_projects(os: &Os) -> Vec<ProjectId> {
 }
 
 pub(super) fn group<'a>(os: &'a Os, id: &str) -> Result<Cow<'a, Resource>> {
-    os.resource::<SecurityGroup>(NOUN, id).map(|(it, _)| Cow::Borrowed(it)).or_else(|missing| {
-        let owner = visible_projects(os).into_iter().find(|it| default_group(*it).0.to_string() == id);
+    os.resource::<SecurityGroup>(NOUN, id).map(|(resource, _)| Cow::Borrowed(resource)).or_else(|missing| {
+        let owner =
+            visible_projects(os).into_iter().find(|project| default_group(*project).0.to_string() == id);
         owner.and_then(|project| future_default(os, project)).map(Cow::Owned).ok_or(missing)
     })
 }

@@ -58,7 +58,7 @@ pub(super) fn route_texts(routes: Option<&[Route]>) -> Result<Option<Vec<String>
 }
 
 pub(super) fn route_views(routes: &[StaticRoute]) -> Vec<Value> {
-    routes.iter().map(|it| json!({ "destination": it.to.to_string(), "nexthop": it.via })).collect()
+    routes.iter().map(|route| json!({ "destination": route.to.to_string(), "nexthop": route.via })).collect()
 }
 
 #[derive(Default, Deserialize)]
@@ -88,7 +88,7 @@ struct Body {
 impl Body {
     fn for_v1(&self, range: IpRange) -> Result<Value> {
         let is_other = |mode: &Option<String>| {
-            given(mode.as_deref()).is_some_and(|it| range.is_ipv4() || it != IPV6_MODE)
+            given(mode.as_deref()).is_some_and(|mode| range.is_ipv4() || mode != IPV6_MODE)
         };
         refuse(&[
             ("ipv6_address_mode", is_other(&self.ipv6_address_mode)),
@@ -119,17 +119,19 @@ fn pools_without(range: IpRange, mut excluded: Vec<IpRange>) -> Vec<AddressPool>
     let hosts = hosts.unwrap_or(AddressPool { first: range.first(), last: range.last() });
     let place = |address| range.place_of(address).unwrap_or_default();
     let (mut next, end, mut places) = (place(hosts.first), place(hosts.last) + 1, Vec::new());
-    excluded.retain(|it| it.overlaps(range));
+    excluded.retain(|exclusion| exclusion.overlaps(range));
     excluded.sort();
-    for it in excluded.into_iter().map(|it| if it.covers(range) { range } else { it }) {
-        places.push(next..place(it.first()).min(end));
-        next = next.max(place(it.last()) + 1);
+    for exclusion in
+        excluded.into_iter().map(|exclusion| if exclusion.covers(range) { range } else { exclusion })
+    {
+        places.push(next..place(exclusion.first()).min(end));
+        next = next.max(place(exclusion.last()) + 1);
     }
     places.push(next..end);
-    let pool = |it: std::ops::Range<u128>| {
-        Some(AddressPool { first: range.nth(it.start)?, last: range.nth(it.end - 1)? })
+    let pool = |span: std::ops::Range<u128>| {
+        Some(AddressPool { first: range.nth(span.start)?, last: range.nth(span.end - 1)? })
     };
-    places.into_iter().filter(|it| !it.is_empty()).filter_map(pool).collect()
+    places.into_iter().filter(|place| !place.is_empty()).filter_map(pool).collect()
 }
 
 fn attributes(subnet: &Subnet, excluded: Vec<IpRange>) -> Value {
@@ -172,11 +174,13 @@ fn external_views(os: &Os) -> impl Iterator<Item = Value> {
 
 /// Finds a project's subnet. An external network's subnet cannot be used or changed.
 pub(super) fn own_subnet<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Subnet)> {
-    os.resource::<Subnet>("Subnet", id).map_err(|missing| match external_views(os).any(|it| it["id"] == id) {
-        true => Fault::forbidden(
-            "The subnet is the range of an external network. See: scpctl external-network list",
-        ),
-        false => missing,
+    os.resource::<Subnet>("Subnet", id).map_err(|missing| {
+        match external_views(os).any(|view| view["id"] == id) {
+            true => Fault::forbidden(
+                "The subnet is the range of an external network. See: scpctl external-network list",
+            ),
+            false => missing,
+        }
     })
 }
 
@@ -198,13 +202,13 @@ impl Collection for Subnets {
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
         Ok(external_views(os)
-            .chain(os.resources::<Subnet>().map(|(it, spec)| own_view(os, it, spec)))
+            .chain(os.resources::<Subnet>().map(|(resource, spec)| own_view(os, resource, spec)))
             .collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
-        let own = os.resource::<Subnet>("Subnet", id).map(|(it, spec)| own_view(os, it, spec));
-        own.or_else(|missing| external_views(os).find(|it| it["id"] == id).ok_or(missing))
+        let own = os.resource::<Subnet>("Subnet", id).map(|(resource, spec)| own_view(os, resource, spec));
+        own.or_else(|missing| external_views(os).find(|view| view["id"] == id).ok_or(missing))
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
@@ -233,10 +237,11 @@ impl Collection for Subnets {
             return Err(read_only("network_id, cidr or ip_version"));
         }
         let (resource, subnet) = own_subnet(os, id)?;
-        let is_gateway =
-            |it: &scp_model::network::spec::Router| it.options.interfaces.get(&resource.id) == Some(&None);
+        let is_gateway = |router: &scp_model::network::spec::Router| {
+            router.options.interfaces.get(&resource.id) == Some(&None)
+        };
         if body.gateway_ip == Some(None)
-            && os.state.router_of(subnet.network).is_some_and(|(_, it)| is_gateway(it))
+            && os.state.router_of(subnet.network).is_some_and(|(_, router)| is_gateway(router))
         {
             return Err(
                 Fault::conflict("A router has the subnet's gateway address.").of_type("GatewayIpInUse")

@@ -33,7 +33,8 @@ fn tags<C: Collection>(os: &Os, id: &str) -> Result<Value> {
 }
 
 fn has<C: Collection>(os: &Os, id: &str, tag: &str) -> Result<()> {
-    let has_it = C::view(os, id)?["tags"].as_array().is_some_and(|tags| tags.iter().any(|it| it == tag));
+    let has_it =
+        C::view(os, id)?["tags"].as_array().is_some_and(|tags| tags.iter().any(|existing| existing == tag));
     if has_it { Ok(()) } else { Err(Fault::not_found("Tag", tag)) }
 }
 
@@ -46,7 +47,8 @@ async fn change<C: Collection>(os: &mut Os, id: &str, change: AnnotationChange) 
     let kinds =
         KINDS.into_iter().filter(|kind| kind.word().replace('_', "").ends_with(&C::KEY.replace('_', "")));
     let mut keys = kinds.filter_map(|kind| Some(ResourceKey { kind, id: id.parse().ok()? }));
-    let key = keys.find(|key| os.state.resources.get(key).is_some_and(|it| os.sees_project(it.project)));
+    let key = keys
+        .find(|key| os.state.resources.get(key).is_some_and(|resource| os.sees_project(resource.project)));
     let key = key.ok_or_else(|| Fault::unsupported("Tagging a router's interface or an external subnet"))?;
     os.annotate(Subject::Resource(key), change).await
 }

@@ -84,7 +84,8 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
         ),
         Source::Snapshot(id) => {
             // Check the project too, because an administrator sees the snapshots of all projects.
-            let found = snapshots::find(os, &id.to_string()).ok().filter(|(it, _)| it.project == os.project);
+            let found =
+                snapshots::find(os, &id.to_string()).ok().filter(|(image, _)| image.project == os.project);
             let missing = || Fault::not_found("Snapshot", &id.to_string()).with_status(400);
             let (_, source) = found.ok_or_else(missing)?;
             let annotations = inherited(&os.state, Subject::Image(id), annotations);
@@ -101,7 +102,9 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
                 .attribute(BOOTABLE, Some(is_bootable(&os.state, resource, volume).to_string()))
                 .attribute(SOURCE_VOLUME, Some(id.to_string()));
             let is_usable = |image: ImageId| {
-                os.state.usable_image(image, os.project).is_ok_and(|it| it.disk_mib_min() <= volume.size_mib)
+                os.state
+                    .usable_image(image, os.project)
+                    .is_ok_and(|image| image.disk_mib_min() <= volume.size_mib)
             };
             let is_like_new = is_untouched(os, id) && volume.image.is_none_or(is_usable);
             let (image, copy_of) = if is_like_new { (volume.image, None) } else { (None, Some(id)) };
@@ -154,7 +157,7 @@ fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
             NewImage { changes: vec![ImageChange::Source(source)], ..NewImage::private(os.project, name) };
         VolumeCopy::new(os, volume, image, Layout::Compact)
     });
-    let annotations = annotations.attribute(CLONE_IMAGE, copy.as_ref().map(|it| it.image.id.to_string()));
+    let annotations = annotations.attribute(CLONE_IMAGE, copy.as_ref().map(|copy| copy.image.id.to_string()));
     Ok((VolumePlan { id, size_mib, replicas: new.replicas.or(replicas), image, annotations }, copy))
 }
 
@@ -206,7 +209,7 @@ impl ClonePlan {
         let filled = if let Some(copying) = copying { copying.fill(os, run).await } else { Ok(()) };
         let os = &mut os.publishing();
         let reverted = if filled.is_ok() { revert(os, id, image).await } else { filled };
-        if os.state.compute.images.get(&image).is_some_and(|it| !it.is_deleted) {
+        if os.state.compute.images.get(&image).is_some_and(|image| !image.is_deleted) {
             return reverted.and(image::delete(os, image).await);
         }
         reverted
@@ -221,7 +224,7 @@ impl ClonePlan {
         }
         let Some(copy) = &self.copy else { return Ok(None) };
         let is_snapshot = match copy.is_resumed(run) {
-            true => os.state.compute.images.get(&copy.image.id).is_some_and(|it| it.is_in_replicas()),
+            true => os.state.compute.images.get(&copy.image.id).is_some_and(|image| image.is_in_replicas()),
             false => {
                 run.is_first_attempt()?;
                 copy.try_snapshot(os).await?
@@ -280,8 +283,8 @@ impl VolumeBody {
             [None, None, None] => Source::Blank,
             [Some(text), None, None] => {
                 let named = || {
-                    let mut named =
-                        image::visible(os).filter(|it| os.state.display_name(Subject::Image(it.id)) == text);
+                    let mut named = image::visible(os)
+                        .filter(|image| os.state.display_name(Subject::Image(image.id)) == text);
                     named.next().filter(|_| named.next().is_none())
                 };
                 let found = image::find(os, text).or_else(|fault| named().ok_or(fault));
@@ -315,8 +318,12 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
         )));
     }
     let source = body.source(&os)?;
-    let replicas =
-        body.volume_type.as_deref().filter(|it| !it.is_empty()).map(info::replicas_of).transpose()?;
+    let replicas = body
+        .volume_type
+        .as_deref()
+        .filter(|volume_type| !volume_type.is_empty())
+        .map(info::replicas_of)
+        .transpose()?;
     let metadata = body.metadata.unwrap_or_default();
     input::check_metadata(&metadata)?;
     let annotations = AnnotationChange::default()

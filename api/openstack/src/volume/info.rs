@@ -44,7 +44,8 @@ fn type_id(replicas: u8) -> String {
 
 /// The replica count of a volume type, given by name or id.
 pub(super) fn replicas_of(text: &str) -> Result<u8> {
-    let found = (1..=REPLICAS_MAX).find(|it| type_name(*it) == text || type_id(*it) == text);
+    let found =
+        (1..=REPLICAS_MAX).find(|replicas| type_name(*replicas) == text || type_id(*replicas) == text);
     found.ok_or_else(|| Fault::not_found("Volume type", text))
 }
 
@@ -60,7 +61,7 @@ fn type_view(replicas: u8) -> Value {
 }
 
 async fn list_types(os: Os, mut query: Query) -> Reply {
-    let is_private = query.take("is_public").is_some_and(|it| input::truth(&it) == Some(false));
+    let is_private = query.take("is_public").is_some_and(|text| input::truth(&text) == Some(false));
     let views = (1..=REPLICAS_MAX).rev().filter(|_| !is_private).map(type_view).collect();
     os.list("volume_types", query, views, &["id", "name"])
 }
@@ -205,7 +206,7 @@ async fn update_quota(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
     let (project, body) = (os.project_or_own(Some(&id))?, body.open::<QuotaBody>("quota_set")?);
     let values = [body.volumes, body.snapshots, body.gigabytes];
-    if values.iter().flatten().any(|limit| *limit < -1) || body.tenant_id.is_some_and(|it| it != id) {
+    if values.iter().flatten().any(|limit| *limit < -1) || body.tenant_id.is_some_and(|tenant| tenant != id) {
         return Err(Fault::bad_request("A quota is at least -1, and is that of the project in the URL."));
     }
     let limit = |value: Option<i32>, shift: u8| {

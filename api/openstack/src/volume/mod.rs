@@ -84,7 +84,7 @@ fn attribute<'a>(state: &'a State, volume: &Resource, key: &str) -> Option<&'a s
 }
 
 pub(super) fn is_bootable(state: &State, resource: &Resource, volume: &Volume) -> bool {
-    attribute(state, resource, BOOTABLE).map_or(volume.image.is_some(), |it| it == "true")
+    attribute(state, resource, BOOTABLE).map_or(volume.image.is_some(), |text| text == "true")
 }
 
 pub(super) fn status(os: &Os, resource: &Resource, volume: &Volume) -> &'static str {
@@ -235,8 +235,8 @@ async fn list(os: Os, mut query: Query) -> Reply {
     let project = listed_project(&os, &mut query)?;
     let mut volumes: Vec<_> =
         os.resources::<Volume>().filter(|(_, volume)| is_shown(&os.state, volume)).collect();
-    volumes.retain(|(it, _)| project.is_none() || it.project == project);
-    volumes.sort_by_key(|(it, _)| it.created_at);
+    volumes.retain(|(resource, _)| project.is_none() || resource.project == project);
+    volumes.sort_by_key(|(resource, _)| resource.created_at);
     let views = volumes.into_iter().map(|(resource, volume)| view(&os, resource, volume)).collect();
     reply_with_list(&os, "volumes", query, views, &["id", "name", "links"])
 }
@@ -298,7 +298,7 @@ pub(super) async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
         )));
     }
     let copy = attribute(&os.state, resource, CLONE_IMAGE).and_then(|id| id.parse::<ImageId>().ok());
-    images.extend(copy.filter(|id| os.state.compute.images.get(id).is_some_and(|it| !it.is_deleted)));
+    images.extend(copy.filter(|id| os.state.compute.images.get(id).is_some_and(|image| !image.is_deleted)));
     let path = format!("/v1/volumes/{}", resource.id);
     // Delete the volume before its snapshots, so that they remain if deletion protection refuses the request.
     os.run(V1::delete(path)).await?;

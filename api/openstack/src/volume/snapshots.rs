@@ -88,7 +88,7 @@ fn basic_view(os: &Os, id: &str) -> Result<Value> {
 async fn list(os: Os, mut query: Query) -> Reply {
     let project = listed_project(&os, &mut query)?;
     let mut snapshots: Vec<_> =
-        all(&os).filter(|(it, _)| project.is_none_or(|own| own == it.project)).collect();
+        all(&os).filter(|(image, _)| project.is_none_or(|own| own == image.project)).collect();
     snapshots.sort_by_key(|(image, _)| image.created_at);
     let views = snapshots.into_iter().map(|(image, source)| view(&os, image, source)).collect();
     reply_with_list(&os, "snapshots", query, views, &BASIC)

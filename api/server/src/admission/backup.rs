@@ -34,9 +34,12 @@ pub(crate) async fn keeps_policy(
     // A backup does not record which image its data came from. If the volume is gone or may have been
     // reverted, assume that it could be any image that the project has used.
     let is_same = call.state.project_of(volume) == Some(saved.project)
-        && call.state.spec_of::<Volume>(saved.volume).is_some_and(|it| it.reverts == 0 && it.image.is_none());
+        && call
+            .state
+            .spec_of::<Volume>(saved.volume)
+            .is_some_and(|volume| volume.reverts == 0 && volume.image.is_none());
     let source = if is_same { volume } else { Subject::Project(saved.project) };
-    [volume, source].into_iter().try_for_each(|it| data_keeps_policy(call, it, project))?;
+    [volume, source].into_iter().try_for_each(|subject| data_keeps_policy(call, subject, project))?;
     call.list_copy(source, project).await
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Probl
         _ => return Ok(()),
     };
     let routed = spec.site().into_iter().flat_map(|site| &site.routes).map(|route| &route.host);
-    let mut hosts = routed.chain(Certificate::of(spec).map(|it| &it.host));
+    let mut hosts = routed.chain(Certificate::of(spec).map(|certificate| &certificate.host));
     let allowed = hosts.try_for_each(|host| may_take_host(call, host));
     if allowed.is_err() {
         // If the state would reject the command even for an administrator, report that instead of the missing permission.

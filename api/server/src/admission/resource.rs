@@ -149,10 +149,10 @@ impl Call {
         // name.
         let project = project.filter(|_| !kind.about().is_of_city);
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
-        let visible = |it: &&Resource| {
-            !it.is_trashed()
-                && self.allowed(read, scope(it.project))
-                && within.is_none_or(|project| it.project == Some(project))
+        let visible = |resource: &&Resource| {
+            !resource.is_trashed()
+                && self.allowed(read, scope(resource.project))
+                && within.is_none_or(|project| resource.project == Some(project))
         };
         let by_id = ResourceId::from_str(text)
             .ok()
@@ -168,7 +168,7 @@ impl Call {
         let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
         let mut found: Vec<&Resource> = named.filter(visible).collect();
         if found.is_empty() && kind == Kind::FloatingIp {
-            found.extend(floating_at(&self.state, text).map(|(it, _)| it).filter(visible));
+            found.extend(floating_at(&self.state, text).map(|(resource, _)| resource).filter(visible));
         }
         the_only(&found, kind, text)
     }

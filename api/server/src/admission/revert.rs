@@ -6,7 +6,7 @@ use scp_state::State;
 use crate::{Code, v1::Problem};
 
 pub(crate) fn have_not_failed(state: &State, volumes: &[ResourceId]) -> Result<(), Problem> {
-    let fault_of = |id: ResourceId| state.storage.volumes.get(&id).and_then(|it| it.revert_fault);
+    let fault_of = |id: ResourceId| state.storage.volumes.get(&id).and_then(|volume| volume.revert_fault);
     let Some((volume, fault)) = volumes.iter().find_map(|id| fault_of(*id).map(|fault| (*id, fault))) else {
         return Ok(());
     };

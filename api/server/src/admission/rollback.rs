@@ -16,8 +16,10 @@ pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template
     let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
     let (number, template) = choose(state, record, &app.template, number)?;
     let live = record.status.live.and_then(|live| record.status.releases.get(&live));
-    let writer = live.map(|it| &it.template).filter(|it| it.persistence.is_some());
-    if writer.is_some_and(|it| publishes_written_files(&(&it.program).into(), &(&template.program).into())) {
+    let writer = live.map(|release| &release.template).filter(|template| template.persistence.is_some());
+    if writer
+        .is_some_and(|writer| publishes_written_files(&(&writer.program).into(), &(&template.program).into()))
+    {
         let name = &record.resource.name;
         return Err(format!(
             "release {number} would publish the files that the application has written, because its runtime or document \
@@ -42,8 +44,8 @@ fn choose(
         let missing = || format!("release {number} was never live, or is not kept: {list}");
         return found.map(|(_, release)| (number, restored(state, now, release))).ok_or_else(missing);
     }
-    let previous =
-        were_live.find(|(_, it)| Template { restarts: now.restarts, ..it.template.clone() } != *now);
+    let previous = were_live
+        .find(|(_, release)| Template { restarts: now.restarts, ..release.template.clone() } != *now);
     let (number, previous) = previous.ok_or_else(|| format!("no other release was live: {list}"))?;
     Some((*number, restored(state, now, previous))).filter(|(_, restored)| restored != now).ok_or_else(|| {
         format!(
@@ -56,16 +58,16 @@ fn choose(
 pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Template {
     let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
     let mut template = Template { package, program, env, origin, ..now.clone() };
-    let is_mounted = |path: &str| now.mounts.iter().any(|it| it.path == path);
-    template
-        .mounts
-        .extend(mounts.into_iter().filter(|it| !is_mounted(&it.path) && state.is_share_in_use(it.share)));
+    let is_mounted = |path: &str| now.mounts.iter().any(|mount| mount.path == path);
+    template.mounts.extend(
+        mounts.into_iter().filter(|mount| !is_mounted(&mount.path) && state.is_share_in_use(mount.share)),
+    );
     for (engine, binding) in databases {
         let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id: binding.database });
         let has_user = state
             .spec_of::<Database>(binding.database)
-            .is_some_and(|it| it.users.contains_key(&binding.user));
-        if has_user && resource.is_some_and(|it| !it.is_trashed()) {
+            .is_some_and(|database| database.users.contains_key(&binding.user));
+        if has_user && resource.is_some_and(|resource| !resource.is_trashed()) {
             template.databases.entry(engine).or_insert(binding);
         }
     }

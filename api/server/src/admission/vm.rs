@@ -46,7 +46,7 @@ pub(crate) fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, 
 /// Converts the request to a command, and fills in everything that is not deterministic.
 fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     if let Some(project) = project {
         call.may(Action::VmManage, Scope::Project(project))?;
         let has_ports = body.ports.iter().any(|port| port.port.is_some());
@@ -56,7 +56,8 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     }
     let look = Look::new(&call.state, project);
     let boot = body.boot_volume.as_ref().and_then(|boot| boot_volume(&look, &body, boot, &mut invalid));
-    let volumes = body.volumes.iter().filter_map(|it| attached(&look, "volumes", it, &mut invalid)).collect();
+    let volumes =
+        body.volumes.iter().filter_map(|volume| attached(&look, "volumes", volume, &mut invalid)).collect();
     let affinity = body.affinity.as_deref().and_then(|group| invalid.name("affinity", group));
     let id = invalid.id(body.id.as_deref(), VmId(call.made_id()));
     let name = invalid.name("name", &body.name);
@@ -75,7 +76,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let image = inside.as_ref().and_then(|(_, image, ..)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
-    let disk = boot.map_or_else(|| vm_disk(&body, &mut invalid), |(it, _)| VmDisk::Existing(it));
+    let disk = boot.map_or_else(|| vm_disk(&body, &mut invalid), |(attached, _)| VmDisk::Existing(attached));
     let network = vm_network(&look, &body, &mut invalid);
     let hash = id.and_then(|id| password_hash(id, body.root_password.as_deref(), &mut invalid));
     invalid.finish()?;
@@ -132,11 +133,11 @@ fn restart_policy(policy: v1::RestartPolicy) -> RestartPolicy {
 fn attached(
     look: &Look<'_>,
     field: &str,
-    it: &v1::VmVolume,
+    wanted: &v1::VmVolume,
     invalid: &mut Invalid,
 ) -> Option<AttachedVolume> {
-    let id = invalid.take(field, look.find(Kind::Volume, &it.volume))?;
-    Some(AttachedVolume { id, is_deleted_with_vm: it.delete_with_vm })
+    let id = invalid.take(field, look.find(Kind::Volume, &wanted.volume))?;
+    Some(AttachedVolume { id, is_deleted_with_vm: wanted.delete_with_vm })
 }
 
 fn boot_volume(
@@ -186,7 +187,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
             .flavors
             .values()
             .filter(fits)
-            .min_by_key(|it| (it.resources.memory_mib, it.resources.disk_mib, it.id))
+            .min_by_key(|flavor| (flavor.resources.memory_mib, flavor.resources.disk_mib, flavor.id))
     };
     let found = state.find_flavor("small").filter(fits).or_else(smallest);
     found.ok_or_else(|| "is needed: no size has a disk as large as the image".into())

@@ -33,7 +33,7 @@ const PHRASES: &[&str] = &[
 ];
 
 static TEMPLATES: LazyLock<Vec<Template>> = LazyLock::new(|| {
-    let catalogue = message::TEMPLATES.iter().map(|it| (it.code, it.text));
+    let catalogue = message::TEMPLATES.iter().map(|template| (template.code, template.text));
     let lines = FILES.into_iter().flat_map(str::lines).filter_map(|line| line.split_once(" = "));
     catalogue.chain(lines).map(|(code, text)| Template::new(code, text)).collect()
 });
@@ -99,7 +99,7 @@ impl<'a> Search<'a> {
     /// Finds the template that best matches `text`, and returns the number of letters that the match covers.
     fn explain(&mut self, text: &'a str) -> usize {
         if let Some(known) = self.best.get(text) {
-            return known.as_ref().map_or(0, |it| it.letters);
+            return known.as_ref().map_or(0, |known| known.letters);
         }
         // Insert a placeholder first, so that a template that is only a parameter does not recurse for ever.
         self.best.insert(text, None);
@@ -173,7 +173,7 @@ pub(crate) fn recognize<'a>(sentence: &'a str, coded: &mut BTreeMap<&'a str, Cod
     if sentence.len() > SENTENCE_BYTES_MAX {
         return;
     }
-    let candidates = TEMPLATES.iter().filter(|it| it.may_occur_in(sentence)).collect();
+    let candidates = TEMPLATES.iter().filter(|template| template.may_occur_in(sentence)).collect();
     let mut search = Search { candidates, best: BTreeMap::new(), steps_left: STEPS_MAX };
     search.explain(sentence);
     search.record(sentence, coded);

@@ -35,7 +35,7 @@ const PROSE_FIELDS: &[&str] = &[
 ];
 
 pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
-    let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|it| it == "coded");
+    let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|value| value == "coded");
     let response = next.run(request).await;
     if !is_requested || !is_small_json(&response) {
         return response;
@@ -54,7 +54,7 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
 
 fn is_small_json(response: &Response) -> bool {
     let media = response.headers().get(header::CONTENT_TYPE);
-    media.is_some_and(|it| it == "application/json" || it == PROBLEM_JSON)
+    media.is_some_and(|value| value == "application/json" || value == PROBLEM_JSON)
         && response.body().size_hint().exact().is_some_and(|bytes| bytes <= BODY_BYTES_MAX as u64)
 }
 
@@ -84,7 +84,9 @@ fn collect_sentences<'a>(field: &str, value: &'a Value, found: &mut BTreeSet<&'a
             found.insert(text.as_str());
         }
         Value::Array(items) => items.iter().for_each(|item| collect_sentences(field, item, found)),
-        Value::Object(members) => members.iter().for_each(|(name, it)| collect_sentences(name, it, found)),
+        Value::Object(members) => {
+            members.iter().for_each(|(name, value)| collect_sentences(name, value, found))
+        }
         _ => {}
     }
 }

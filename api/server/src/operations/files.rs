@@ -73,7 +73,7 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
         Err(Problem::new(Code::NoRoom, why)
             .remedy("Stream the dump from your computer: scpctl db import --help"))
     };
-    if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |it| it.missing_package()) {
+    if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |jobs| jobs.missing_package()) {
         return refused(format!("the server lacks the Debian package {package}"));
     }
     if let Err(over_quota) = state.may_store(project, size_bytes) {
@@ -84,14 +84,17 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
         let room = scp_workflow::text::bytes(room);
         return refused(format!("the server's system disk has room for a dump of only {room}"));
     }
-    let mut holders =
-        state.nodes.values().filter(|it| ban_of_new_image(state, project, Visibility::Private, it).is_none());
-    let data = state
-        .resources
+    let mut holders = state
+        .nodes
         .values()
-        .filter(|it| it.project == Some(project) && matches!(it.spec.kind(), Kind::Database | Kind::Volume));
-    let data: Vec<Subject> = data.map(|it| Subject::Resource(it.key())).collect();
-    if holders.any(|node| data.iter().any(|it| state.forbids_transit(*it, node, state.time).is_some())) {
+        .filter(|node| ban_of_new_image(state, project, Visibility::Private, node).is_none());
+    let data = state.resources.values().filter(|resource| {
+        resource.project == Some(project) && matches!(resource.spec.kind(), Kind::Database | Kind::Volume)
+    });
+    let data: Vec<Subject> = data.map(|resource| Subject::Resource(resource.key())).collect();
+    if holders
+        .any(|node| data.iter().any(|subject| state.forbids_transit(*subject, node, state.time).is_some()))
+    {
         return refused(
             "some of the project's data has stricter data rules than its stored files would".into(),
         );
@@ -137,9 +140,9 @@ pub(crate) async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
     let start = Instant::now();
     loop {
         let state = call.cluster().read(Consistency::Stale).await.ok()?.state;
-        let file = state.compute.images.get(&id).filter(|it| it.holders().count() < 2)?;
+        let file = state.compute.images.get(&id).filter(|image| image.holders().count() < 2)?;
         state.nodes_up().nth(1)?;
-        let limit = match file.replicas.values().any(|it| *it == ReplicaStatus::Assigned) {
+        let limit = match file.replicas.values().any(|replica| *replica == ReplicaStatus::Assigned) {
             true => Duration::from_secs(COPY_STARTS_WITHIN_S + file.content.size_bytes / COPY_BYTES_A_SECOND),
             false => ASSIGNED_WITHIN,
         };

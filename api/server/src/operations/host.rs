@@ -74,7 +74,7 @@ impl Host for Runner<'_> {
     }
 
     fn waiting(&self, text: Option<String>) {
-        self.run.live.send_modify(|it| it.report.waiting_for = text);
+        self.run.live.send_modify(|live| live.report.waiting_for = text);
     }
 
     fn wait_limit(&self) -> Duration {
@@ -94,12 +94,12 @@ impl Host for Runner<'_> {
 
     async fn run_job(&self, job: Job, file: &str) -> scp_workflow::Result<Outcome> {
         let outcome = job::run(self.run, self.work, job, file).await;
-        self.run.live.send_modify(|it| it.progress = Default::default());
+        self.run.live.send_modify(|live| live.progress = Default::default());
         outcome
     }
 
     fn attempt(&self) -> Option<Attempt> {
-        self.run.record().map(|it| Attempt { operation: it.id.0, number: it.attempts })
+        self.run.record().map(|record| Attempt { operation: record.id.0, number: record.attempts })
     }
 
     fn checkpoint(&self, name: &str) -> Option<String> {
@@ -119,11 +119,13 @@ impl Host for Runner<'_> {
     }
 
     fn has_created(&self, id: &str) -> bool {
-        self.run.record().is_some_and(|it| !it.is_published && it.created.iter().any(|it| it.id() == id))
+        self.run.record().is_some_and(|record| {
+            !record.is_published && record.created.iter().any(|created| created.id() == id)
+        })
     }
 
     fn was_published(&self) -> bool {
-        self.run.record().is_some_and(|it| it.is_published)
+        self.run.record().is_some_and(|record| record.is_published)
     }
 }
 
@@ -155,8 +157,9 @@ impl Routes for InProcess {
         Box::pin(async move {
             loop {
                 let outcome = self.send(step.clone(), method.clone(), &target, body.clone()).await;
-                let obstacle = outcome.as_ref().err().filter(|it| it.status == 503 && step.fence.is_some());
-                self.live.send_modify(|it| it.obstacle = obstacle.cloned());
+                let obstacle =
+                    outcome.as_ref().err().filter(|error| error.status == 503 && step.fence.is_some());
+                self.live.send_modify(|live| live.obstacle = obstacle.cloned());
                 if obstacle.is_none() {
                     return outcome;
                 }

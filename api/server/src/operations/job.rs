@@ -86,7 +86,7 @@ fn no_room(problem: Problem) -> Error {
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     // Skip the job if an earlier attempt has already stored its output. An operation writes at most one file.
-    if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| !job.has_input()) {
+    if let Some(id) = run.record().and_then(|record| record.files().next()).filter(|_| !job.has_input()) {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
     let input = work.files.iter().find(|id| id.to_string() == file);
@@ -94,7 +94,7 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     if input.is_none() && job.has_input() {
         return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
     }
-    execute(run, work.project, job, input.map(|it| Input::Stored(Box::new(it.clone())))).await
+    execute(run, work.project, job, input.map(|image| Input::Stored(Box::new(image.clone())))).await
 }
 
 /// Unpacks a tar archive into a share while it is uploaded, so that no server stores the archive.
@@ -232,7 +232,7 @@ impl Served<'_> {
                 // A failed write is not an error: the job closes the connection when it seeks.
                 let Ok(()) = connection.write_all(piece).await else { return Ok(()) };
                 position += piece.len() as u64;
-                self.run.live.send_modify(|it| it.progress.done_bytes = position);
+                self.run.live.send_modify(|live| live.progress.done_bytes = position);
             }
         }
         Ok(())
@@ -242,8 +242,9 @@ impl Served<'_> {
         let (id, live) = (self.run.image_id(), self.run.live.clone());
         let project = self.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
         let project = project.ok_or_else(|| failed("it has no output"))?;
-        let count =
-            move |chunk: &bytes::Bytes| live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
+        let count = move |chunk: &bytes::Bytes| {
+            live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64)
+        };
         let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).inspect_ok(count));
 
         let stored = files::store(&self.call, id, project, files::NAME, 0, bytes).await;

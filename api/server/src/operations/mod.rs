@@ -73,8 +73,9 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         let values = parts.headers.get_all(v1::PREFER).iter().filter_map(|value| value.to_str().ok());
-        let is_async =
-            values.flat_map(|it| it.split(',')).any(|it| it.trim().eq_ignore_ascii_case(v1::RESPOND_ASYNC));
+        let is_async = values
+            .flat_map(|value| value.split(','))
+            .any(|preference| preference.trim().eq_ignore_ascii_case(v1::RESPOND_ASYNC));
         Ok(if is_async { Self::RespondAsync } else { Self::Wait })
     }
 }
@@ -108,9 +109,9 @@ pub async fn perform(
     // On a retried request, restart a failed copy operation. Do not restart a failed workflow, which may have
     // had side effects and whose files have been deleted.
     let is_workflow = matches!(work, Work::Workflow(_));
-    if known
-        .is_some_and(|it| is_workflow || it.work == work && !matches!(it.phase, OperationPhase::Failed(_)))
-    {
+    if known.is_some_and(|operation| {
+        is_workflow || operation.work == work && !matches!(operation.phase, OperationPhase::Failed(_))
+    }) {
         return join(call, id, prefer).await;
     }
     if let Some(kind) = work.kind() {
@@ -133,13 +134,16 @@ pub async fn perform(
 /// the data residency policy forbids its data here.
 fn first_runner(call: &Call, work: &Work) -> NodeId {
     let (state, here) = (&call.state, call.cluster().node());
-    let suitable = state.nodes_up().filter(|it| matches!(work, Work::Workflow(_)) && state.may_run(work, it));
+    let suitable =
+        state.nodes_up().filter(|node| matches!(work, Work::Workflow(_)) && state.may_run(work, node));
     let rank = |id: &NodeId| (work.subject() == Subject::Node(*id), *id != here);
-    suitable.map(|it| it.id).min_by_key(rank).unwrap_or(here)
+    suitable.map(|node| node.id).min_by_key(rank).unwrap_or(here)
 }
 
 pub(crate) fn has_no_rival(call: &Call, id: OperationId, work: &Work) -> Result<(), Problem> {
-    let Some(rival) = call.state.operations.rival_of(work).filter(|it| it.id != id) else { return Ok(()) };
+    let Some(rival) = call.state.operations.rival_of(work).filter(|rival| rival.id != id) else {
+        return Ok(());
+    };
     let doing = if matches!(work, Work::Workflow(_)) { "working on" } else { "creating" };
     Err(Problem::new(Code::NameTaken, format!("an operation is already {doing} {}", rival.work.name()))
         .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)))
@@ -168,7 +172,7 @@ async fn join_until(
         if operation.phase != OperationPhase::Running {
             return view::operation::error(call, operation).map_or(Ok(None), Err);
         }
-        if awaited.is_some_and(|it| operation.created.contains(&it)) {
+        if awaited.is_some_and(|subject| operation.created.contains(&subject)) {
             return Ok(None);
         }
         if prefer == Prefer::RespondAsync {
@@ -183,7 +187,7 @@ async fn join_until(
             .await
             .is_ok();
         tokio::time::sleep(runner::DEBOUNCE).await;
-        let read = call.cluster().read(Consistency::Linearizable).await.map(|it| call.state = it.state);
+        let read = call.cluster().read(Consistency::Linearizable).await.map(|read| call.state = read.state);
         match read.err().map(Problem::from).or_else(|| call.server.shared.runners.live(id)?.obstacle) {
             None => unblocked_at = Instant::now(),
             Some(problem) if unblocked_at.elapsed() > BLOCKED_MAX => {

@@ -92,21 +92,26 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
             return Err(not_started(run, resource, "it was deleted, or its restore was abandoned"));
         }
         if !status.is_restoring {
-            run.live.send_modify(|it| it.report.waiting_for = None);
+            run.live.send_modify(|live| live.report.waiting_for = None);
             return Ok(());
         }
-        let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|it| it.is_up()));
+        let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|node| node.is_up()));
         let (primary, view) =
             (primary.and_then(|node| status.members.get(&node)), spec.view(state, resource));
         let is_building = view.awaited_runtime.is_some() && view.build_failure.is_none();
-        let has_awaited_log = primary.is_some_and(|it| it.message.as_deref() == Some(RESTORE_AWAITS_LOG));
-        if is_building || has_awaited_log || primary.is_some_and(|it| it.phase == MemberPhase::Starting) {
+        let has_awaited_log =
+            primary.is_some_and(|primary| primary.message.as_deref() == Some(RESTORE_AWAITS_LOG));
+        if is_building
+            || has_awaited_log
+            || primary.is_some_and(|primary| primary.phase == MemberPhase::Starting)
+        {
             active_at = Instant::now();
         }
-        let why = primary.and_then(|it| it.message.clone()).or(view.build_failure).or(view.obstacle);
+        let why =
+            primary.and_then(|primary| primary.message.clone()).or(view.build_failure).or(view.obstacle);
         let why = why.as_deref().unwrap_or("the server of its primary is down");
         let waiting_for = (active_at.elapsed() > IDLE_REPORTED_AFTER).then(|| why.to_owned());
-        run.live.send_modify(|it| it.report.waiting_for = waiting_for);
+        run.live.send_modify(|live| live.report.waiting_for = waiting_for);
         if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {
             return Err(Problem::new(
                 Code::NoRoom,
@@ -128,7 +133,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
 fn not_started(run: &Run, database: &Resource, why: &str) -> Problem {
     let (why, remedy) =
         why.split_once(RESTORE_REMEDY).unwrap_or((why, "Remove the cause, and repeat the restore."));
-    if run.record().is_some_and(|it| it.work.is(OperationKind::DatabaseRestore)) {
+    if run.record().is_some_and(|record| record.work.is(OperationKind::DatabaseRestore)) {
         return Problem::new(Code::Failed, format!("database {} was not restored", database.name))
             .reason(why)
             .remedy(remedy);

@@ -14,7 +14,9 @@ impl Run {
     pub async fn restore_image(&self, id: ImageId, file: ByteStream) -> Result<(), Problem> {
         let (cluster, node) = (self.call.cluster(), self.call.cluster().node());
         let state = cluster.read(Consistency::Stale).await?.state;
-        let Some(image) = state.compute.images.get(&id).filter(|it| it.is_lost()) else { return Ok(()) };
+        let Some(image) = state.compute.images.get(&id).filter(|image| image.is_lost()) else {
+            return Ok(());
+        };
         if let Some(here) = state.nodes.get(&node)
             && let Some(obstacle) = feasibility::ban(&state, Holding::Image(id), here)
         {

@@ -54,10 +54,10 @@ pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
     loop {
         match request().await {
             Err(problem) if matches!(problem.status, 502..=504) => {
-                live.send_modify(|it| it.obstacle = Some(problem))
+                live.send_modify(|live| live.obstacle = Some(problem))
             }
             outcome => {
-                live.send_modify(|it| it.obstacle = None);
+                live.send_modify(|live| live.obstacle = None);
                 return outcome;
             }
         }
@@ -100,7 +100,7 @@ impl Run {
 
     /// The operation's record, as of the last command.
     pub fn record(&self) -> Option<&Operation> {
-        self.call.state.operations.get(self.fence?.operation).map(|it| &**it)
+        self.call.state.operations.get(self.fence?.operation).map(|operation| &**operation)
     }
 
     /// Refuses to take a snapshot after a takeover. Its user may already have made the change that it was to precede.
@@ -141,9 +141,9 @@ impl Run {
     pub fn say(&self, text: String) {
         self.live.send_modify(|live| {
             let notes = &mut live.report.notes;
-            if notes.iter().chain([&text]).map(|it| it.len() + 8).sum::<usize>() <= NOTES_BYTES_MAX {
+            if notes.iter().chain([&text]).map(|note| note.len() + 8).sum::<usize>() <= NOTES_BYTES_MAX {
                 notes.push(text);
-            } else if notes.last().is_none_or(|it| it != MORE_NOTES) {
+            } else if notes.last().is_none_or(|note| note != MORE_NOTES) {
                 notes.push(MORE_NOTES.into());
             }
         });
@@ -151,7 +151,7 @@ impl Run {
 
     /// An id for a new image.
     pub(super) fn image_id(&self) -> ImageId {
-        self.record().map_or_else(|| ImageId(Uuid::now_v7()), |it| it.image_id(rand::random()))
+        self.record().map_or_else(|| ImageId(Uuid::now_v7()), |record| record.image_id(rand::random()))
     }
 
     /// Commits an image whose id came from [`Self::image_id`]. Only such images are deleted when an operation
@@ -169,7 +169,7 @@ impl Run {
 
     /// Commits the operation's last step, which also marks it as succeeded.
     pub(super) async fn finish(&mut self, command: Command) -> Result<(), Problem> {
-        let fence = self.fence.map(|it| OperationFence { is_last: true, ..it });
+        let fence = self.fence.map(|fence| OperationFence { is_last: true, ..fence });
         // Delete the images only if the final command was definitely rejected. If its outcome is unknown, the
         // operation may have succeeded and need them.
         let images = std::mem::take(&mut self.unrecorded);
@@ -197,7 +197,7 @@ impl Run {
     }
 
     pub fn expect_bytes(&self, total_bytes: u64) {
-        self.live.send_modify(|it| it.progress.total_bytes = total_bytes);
+        self.live.send_modify(|live| live.progress.total_bytes = total_bytes);
     }
 
     /// Counts a source's bytes as progress, and fails if it stalls.
@@ -209,7 +209,7 @@ impl Run {
             else {
                 return Ok(None);
             };
-            live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
+            live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64);
             Ok(Some((chunk, (bytes, live))))
         }))
     }

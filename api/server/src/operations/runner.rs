@@ -214,7 +214,8 @@ impl Runner {
         let epoch = Epoch(self.propose(OperationChange::Claim { epoch, runner }).await?);
         let read = || async { Ok(self.cluster().read(Consistency::Linearizable).await?) };
         let state = persist(&self.live, read).await.ok()?.state;
-        self.operation = state.operations.running.get(&id).filter(|it| it.epoch == epoch)?.clone();
+        self.operation =
+            state.operations.running.get(&id).filter(|operation| operation.epoch == epoch)?.clone();
         let stored: Result<OperationReport, _> =
             open(self.cluster(), self.operation.work.project(), &self.operation.report);
         self.live.send_modify(|live| {
@@ -232,8 +233,9 @@ impl Runner {
     /// request.
     async fn audited_attempt(&self, state: Arc<State>) -> Option<Problem> {
         let attempt = AssertUnwindSafe(self.attempt(state)).catch_unwind();
-        let response =
-            attempt.map(|it| it.unwrap_or_else(|_| Err(internal("an operation panicked"))).into_response());
+        let response = attempt.map(|attempt| {
+            attempt.unwrap_or_else(|_| Err(internal("an operation panicked"))).into_response()
+        });
         let uri = Uri::from_static("/v1/operations");
         attempts::observed(self.server.clone(), Method::POST, uri, response).await.extensions_mut().remove()
     }
@@ -264,8 +266,9 @@ impl Runner {
     /// Returns when the operation has ended, or has a new epoch.
     async fn superseded(&self) {
         let Operation { id, epoch, .. } = *self.operation;
-        let is_over = |state: &State| state.operations.running.get(&id).is_none_or(|it| it.epoch > epoch);
-        while !self.cluster().read(Consistency::Stale).await.is_ok_and(|it| is_over(&it.state)) {
+        let is_over =
+            |state: &State| state.operations.running.get(&id).is_none_or(|operation| operation.epoch > epoch);
+        while !self.cluster().read(Consistency::Stale).await.is_ok_and(|read| is_over(&read.state)) {
             sleep(POLL_INTERVAL / 4).await;
         }
     }

@@ -109,8 +109,12 @@ impl<'a> Prober<'a> {
     ) -> Self {
         self.silent.retain(|node| !matches!(contacts.get(node), Some(Contact::Answers(_))));
         self.lost = &self.silent - servers_there;
-        self.silent
-            .extend(contacts.iter().filter(|(_, it)| matches!(it, Contact::Silent(_))).map(|(node, _)| node));
+        self.silent.extend(
+            contacts
+                .iter()
+                .filter(|(_, contact)| matches!(contact, Contact::Silent(_)))
+                .map(|(node, _)| node),
+        );
         self
     }
 

@@ -36,13 +36,13 @@ pub(crate) fn all(state: &State, now: Timestamp) -> Vec<Service> {
     let kinds = [Kind::App, Kind::Database, Kind::LoadBalancer];
     let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
     let shares = state.resources_of(Kind::Volume).filter(|volume| state.is_share_in_use(volume.id));
-    let vms = state.compute.vms.values().filter_map(|it| vm(state, it, now));
-    resources.chain(shares).filter_map(|it| resource(state, it.key(), now)).chain(vms).collect()
+    let vms = state.compute.vms.values().filter_map(|stored| vm(state, stored, now));
+    resources.chain(shares).filter_map(|stored| resource(state, stored.key(), now)).chain(vms).collect()
 }
 
 /// Plans a resource's probes. Returns `None` if it is not meant to answer requests.
 pub(crate) fn resource(state: &State, key: ResourceKey, now: Timestamp) -> Option<Service> {
-    let resource = state.resources.get(&key).filter(|it| !it.is_trashed())?;
+    let resource = state.resources.get(&key).filter(|resource| !resource.is_trashed())?;
     match key.kind {
         Kind::App => application(state, state.app(key.id)?, now),
         Kind::Database => database(state, resource, now),
@@ -100,7 +100,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
 
     let template = &app.status.releases.get(&live)?.template;
     let databases =
-        template.databases.values().map(|it| ResourceKey { kind: Kind::Database, id: it.database });
+        template.databases.values().map(|binding| ResourceKey { kind: Kind::Database, id: binding.database });
     let shares = template.shares().map(|id| ResourceKey { kind: Kind::Volume, id });
     let keys: BTreeSet<ResourceKey> = databases.chain(shares).collect();
     service.dependencies = keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
@@ -237,8 +237,8 @@ pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
     let status = state.app(app).filter(|_| state.level >= Level::FOURTH)?.status;
     let live = status.live?;
     let mut evicted = state.nodes_up().flat_map(|node| state.evictions_on(node.id));
-    let has_former = status.instances.values().any(|it| it.is_web() && it.release < live)
-        || evicted.any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app));
+    let has_former = status.instances.values().any(|instance| instance.is_web() && instance.release < live)
+        || evicted.any(|eviction| matches!(eviction.unit, Unit::Instance(key) if key.app == app));
     has_former.then(|| state.nodes_up().map(|node| (node.id, Target::Release { app, live })).collect())
 }
 
@@ -296,9 +296,10 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
     let id = resource.id;
     let server = match state.is_share_in_use(id) {
         true => Target::Share(id),
-        false => {
-            state.each::<IscsiExport>().any(|(_, it)| it.volume == id).then_some(Target::IscsiTarget(id))?
-        }
+        false => state
+            .each::<IscsiExport>()
+            .any(|(_, export)| export.volume == id)
+            .then_some(Target::IscsiTarget(id))?,
     };
     let probes = match head(state, id) {
         _ if state.fill_of(id).is_some() => Err(failed("it is being restored")),

@@ -48,7 +48,7 @@ impl Password {
     /// Classifies the error message of a refused bind. Active Directory reports "expired" (532) or "must be
     /// reset" (773) only if the password was correct.
     fn of_refusal(message: &str) -> Self {
-        let must_change = message.split(", ").any(|it| matches!(it, "data 532" | "data 773"));
+        let must_change = message.split(", ").any(|part| matches!(part, "data 532" | "data 773"));
         if must_change { Self::MustChange } else { Self::Refused }
     }
 }
@@ -73,7 +73,7 @@ impl Entry {
     /// Whether the account is disabled. A lockout after wrong passwords does not count, because anybody can
     /// cause it.
     fn is_disabled(&self, now: Timestamp) -> bool {
-        let number = |name: &str| self.text(&[name]).parse::<u64>().ok().filter(|it| *it != 0);
+        let number = |name: &str| self.text(&[name]).parse::<u64>().ok().filter(|number| *number != 0);
         number("userAccountControl").is_some_and(|flags| flags & 2 != 0)
             || number("accountExpires").is_some_and(|ticks| ticks / 10_000 <= now.0 + WINDOWS_EPOCH_MS)
             || number("shadowExpire").is_some_and(|day| day <= now.0 / 86_400_000)
@@ -331,7 +331,7 @@ impl Connection {
         }
         let flags = self.is_active_directory.then_some("userAccountControl");
         if let Some(name) =
-            flags.into_iter().chain([self.subject_attribute()]).find(|it| entry.values(it).is_empty())
+            flags.into_iter().chain([self.subject_attribute()]).find(|flag| entry.values(flag).is_empty())
         {
             return Err(format!("the service account cannot read {name} of {}", entry.dn()));
         }
@@ -392,8 +392,9 @@ impl Connection {
         mut groups: Vec<Entry>,
         own_dns: &BTreeSet<String>,
     ) -> Result<Vec<Entry>, String> {
-        let names = groups.iter().map(Entry::group_name).filter(|it| !it.is_empty());
-        let names = names.map(|it| format!("(cn={})", escaped(it.as_bytes()))).collect::<Vec<_>>().concat();
+        let names = groups.iter().map(Entry::group_name).filter(|name| !name.is_empty());
+        let names =
+            names.map(|name| format!("(cn={})", escaped(name.as_bytes()))).collect::<Vec<_>>().concat();
         if names.is_empty() {
             return Ok(groups);
         }
@@ -403,12 +404,12 @@ impl Connection {
             if own_dns.contains(dn) {
                 continue;
             }
-            if self.mapped.contains(&name) && groups.iter().any(|it| it.group_name() == name) {
+            if self.mapped.contains(&name) && groups.iter().any(|group| group.group_name() == name) {
                 return Err(format!(
                     "several groups are named {name}, among them {dn}. Rename one, or exclude it with --group-base"
                 ));
             }
-            groups.retain(|it| it.group_name() != name);
+            groups.retain(|group| group.group_name() != name);
         }
         Ok(groups)
     }
@@ -422,12 +423,12 @@ async fn search(
     filter: &str,
     wanted: &[&str],
 ) -> Result<Vec<Entry>, String> {
-    let wanted: Vec<String> = wanted.iter().map(|it| (*it).to_owned()).collect();
+    let wanted: Vec<String> = wanted.iter().map(|name| (*name).to_owned()).collect();
     let result = ldap.with_timeout(TIMEOUT).search::<String, _>(base, scope, filter, wanted).await;
     let (entries, _) = result
-        .and_then(|it| it.success())
+        .and_then(|result| result.success())
         .map_err(|error| format!("the search in {base:?} failed: {error}"))?;
-    Ok(entries.into_iter().map(|it| Entry(SearchEntry::construct(it))).collect())
+    Ok(entries.into_iter().map(|entry| Entry(SearchEntry::construct(entry))).collect())
 }
 
 #[cfg(test)]

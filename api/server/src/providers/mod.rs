@@ -77,7 +77,7 @@ impl Opened {
         let mut settings = stored.clone();
         let cluster = &server.shared.cluster;
         settings.secret.0 =
-            secret::opened(&stored.secret.0, |it| cluster.open_secret(secret::key_of(None), it))?;
+            secret::opened(&stored.secret.0, |sealed| cluster.open_secret(secret::key_of(None), sealed))?;
         Ok(Self { name: name.clone(), settings })
     }
 
@@ -164,12 +164,12 @@ async fn locate(
         return Ok(None);
     }
     let provider = Opened::named(server, state, name)?;
-    let mut connection = Connection::open(&provider).await.map_err(|it| provider.unavailable(&it))?;
+    let mut connection = Connection::open(&provider).await.map_err(|error| provider.unavailable(&error))?;
     let entry = match who {
         Claimant::Typed(typed) => connection.find(&printable(&text::password(typed.trim()))).await,
         Claimant::Linked(account) => connection.find_subject(&account.subject).await,
     };
-    let entry = entry.map_err(|it| provider.unavailable(&it))?;
+    let entry = entry.map_err(|error| provider.unavailable(&error))?;
     Ok(entry.map(|entry| (provider, connection, entry)))
 }
 
@@ -227,10 +227,11 @@ async fn bind(
     }
 
     let account = connection.account(entry, server.shared.cluster.now()).await;
-    let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
+    let account = account.map_err(|error| provider.unavailable(&error))?.ok_or_else(login_failed)?;
     let policy = connection.lockout_policy(entry).await;
-    let check =
-        async { connection.check_password(entry, password).await.map_err(|it| provider.unavailable(&it)) };
+    let check = async {
+        connection.check_password(entry, password).await.map_err(|error| provider.unavailable(&error))
+    };
     match lockout::counted(server, &account.subject, policy, check).await? {
         Password::Accepted => Ok(account),
         Password::Refused => Err(login_failed()),

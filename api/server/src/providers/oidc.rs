@@ -108,8 +108,9 @@ fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
         "" => vec![&claims["groups"], &claims["roles"]],
         path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
     };
-    let items =
-        values.into_iter().flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
+    let items = values
+        .into_iter()
+        .flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
     items.filter_map(Value::as_str).map(super::folded).collect()
 }
 
@@ -124,8 +125,8 @@ impl Issuer {
         let settings = provider.settings.clone();
         let issuer = settings.issuer().ok_or("it is not an OpenID provider")?.trim_end_matches('/');
         let builder = server.shared.options.http_client.ok_or("this server has no HTTP client")?;
-        let builder =
-            builder(Some(settings.ca.as_str()).filter(|it| !it.is_empty())).map_err(|it| it.to_string())?;
+        let builder = builder(Some(settings.ca.as_str()).filter(|pem| !pem.is_empty()))
+            .map_err(|error| error.to_string())?;
         let http = builder.https_only(true).redirect(Policy::none()).timeout(TIMEOUT).build();
         let http = http.map_err(|error| with_causes(&error))?;
         let url = format!("{issuer}/.well-known/openid-configuration");
@@ -143,12 +144,12 @@ impl Issuer {
     }
 
     fn endpoint(&self, name: &str) -> Result<Url, String> {
-        let url = Url::parse(text(&self.metadata, &[name])).ok().filter(|it| it.scheme() == "https");
+        let url = Url::parse(text(&self.metadata, &[name])).ok().filter(|url| url.scheme() == "https");
         url.ok_or_else(|| format!("the provider's {name} is not an https URL"))
     }
 
     fn supports(&self, list: &str, item: &str) -> bool {
-        self.metadata[list].as_array().is_some_and(|all| all.iter().any(|it| it.as_str() == Some(item)))
+        self.metadata[list].as_array().is_some_and(|all| all.iter().any(|value| value.as_str() == Some(item)))
     }
 
     /// Builds the provider's login URL. Optional scopes are requested only if the provider lists them.
@@ -159,7 +160,7 @@ impl Issuer {
         optional: &[&str],
     ) -> Result<String, String> {
         let mut scopes = vec!["openid", "profile", "email"];
-        scopes.extend(optional.iter().copied().filter(|it| self.supports("scopes_supported", it)));
+        scopes.extend(optional.iter().copied().filter(|scope| self.supports("scopes_supported", scope)));
         let mut url = self.endpoint("authorization_endpoint")?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -192,7 +193,7 @@ impl Issuer {
         if self.supports(methods, "client_secret_post") && !self.supports(methods, "client_secret_basic") {
             form.append_pair("client_id", id).append_pair("client_secret", secret);
         } else {
-            let encoded = |it: &str| form_urlencoded::byte_serialize(it.as_bytes()).collect::<String>();
+            let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(id), Some(encoded(secret)));
         }
         Ok(request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.finish()))
@@ -274,7 +275,7 @@ impl Issuer {
     pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));
-        Ok(claims.map(|it| groups_of(&it, &self.settings.groups_claim)))
+        Ok(claims.map(|claims| groups_of(&claims, &self.settings.groups_claim)))
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
     let stem = stem.trim_matches(['-', '_', '.']).to_ascii_lowercase();
     let stem = if stem.is_empty() { "user" } else { stem.as_str() };
     let (mut name, mut number) = (stem.to_owned(), 1);
-    while state.tenancy.users.values().any(|it| it.name.as_str().eq_ignore_ascii_case(&name)) {
+    while state.tenancy.users.values().any(|user| user.name.as_str().eq_ignore_ascii_case(&name)) {
         number += 1;
         name = format!("{stem}-{number}");
     }
@@ -96,7 +96,7 @@ pub(crate) async fn admit(
     let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let mut current = state.clone();
     if let Some(change) = update(state, provider, account, id).filter(|_| has_role || known.is_some()) {
-        let actor = Actor::User(id, Some(address.to_canonical()).filter(|it| !it.is_unspecified()));
+        let actor = Actor::User(id, Some(address.to_canonical()).filter(|ip| !ip.is_unspecified()));
         match commit(&*server.shared.cluster, actor, change).await {
             Ok(later) => current = later,
             Err(_) if known.is_some_and(|user| has_same_roles(state, provider, account, user)) => {}
@@ -135,7 +135,8 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
         if !is_relevant {
             continue;
         }
-        let groups = connection.recheck(&link.subject, now).await?.map(|it| it.groups).unwrap_or_default();
+        let groups =
+            connection.recheck(&link.subject, now).await?.map(|person| person.groups).unwrap_or_default();
         if provider.settings.roles.iter().any(|it| groups.contains(&it.0)) {
             (outcome, includes_anybody) = (Ok(()), true);
         } else if has_token {

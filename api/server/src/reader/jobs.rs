@@ -64,14 +64,14 @@ impl Job {
                     // If a service mounts an SQL file, do not offer that file as a dump to import, because
                     // importing would remove it from the package.
                     let mounted = prepared.package.dumps();
-                    dumps.retain(|it| !mounted.contains(it));
+                    dumps.retain(|dump| !mounted.contains(dump));
                 }
                 json(&Analysis {
                     files: prepared.package.file_count() as u64,
                     unpacked_bytes: prepared.package.size_bytes(),
                     dumps,
                     advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
-                    plan: Plan::new(&prepared, before).map_err(|it| it.message),
+                    plan: Plan::new(&prepared, before).map_err(|error| error.message),
                     name,
                     sources: prepared.sources,
                     warnings: prepared.warnings,

@@ -163,8 +163,8 @@ async fn conclude<'a>(
     // Read the state again, to include the log entries that this login committed. A token's issue time is the
     // state's time, which advances only with commits, so an older state would make the new token look old.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
-    let is_same = |it: &User| {
-        (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
+    let is_same = |other: &User| {
+        (other.tokens_valid_from, &other.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
     };
     let state = if later.tenancy.users.get(&user.id).is_some_and(is_same) { later } else { state.clone() };
     Ok(CheckedLogin { user, state, standing })

@@ -37,8 +37,12 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     if let Some(token) = by_id {
         return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
     }
-    let named =
-        call.state.tenancy.api_tokens.values().filter(|it| it.name.as_str() == text && is_visible(call, it));
+    let named = call
+        .state
+        .tenancy
+        .api_tokens
+        .values()
+        .filter(|token| token.name.as_str() == text && is_visible(call, token));
     let named: Vec<&ApiToken> = named.collect();
     let own = named.iter().find(|token| Some(token.user) == call.identity.user());
     match (own, &named[..]) {
@@ -58,8 +62,9 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ApiTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
-    let keep =
-        |it: &ApiToken| is_visible(&call, it) && filter.keeps(Subject::ApiToken(it.id), &it.name, None);
+    let keep = |token: &ApiToken| {
+        is_visible(&call, token) && filter.keeps(Subject::ApiToken(token.id), &token.name, None)
+    };
     call.ok(&filter.page(&call.state.tenancy.api_tokens, keep, |token| view::api_token(&call.state, token)))
 }
 
@@ -77,8 +82,8 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let name = invalid.name("name", &body.name);
     let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
     let project = invalid.take("project", project.transpose().map_err(Unusable::from));
-    let provider = call.state.tenancy.users.get(&user).and_then(|it| call.state.provider_of(it));
-    let must_expire = provider.is_some_and(|it| it.issuer().is_some());
+    let provider = call.state.tenancy.users.get(&user).and_then(|user| call.state.provider_of(user));
+    let must_expire = provider.is_some_and(|provider| provider.issuer().is_some());
     let longest_s = if must_expire { OIDC_LIFETIME_S_MAX } else { API_TOKEN_LIFETIME_S_MAX };
     let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, longest_s, 60..=longest_s);
     invalid.finish()?;

@@ -41,12 +41,15 @@ impl Call {
             return problem.remedy("Ask the project's members in that city.");
         }
         let approvers = view::rule(&self.state, need.project).approvers;
-        let approvers: Vec<String> = approvers.into_iter().map(|it| it.name).collect();
+        let approvers: Vec<String> = approvers.into_iter().map(|approver| approver.name).collect();
         match self.open_request(need).await {
             Ok(request) => {
                 let number = request.number;
-                let others: Vec<&str> =
-                    approvers.iter().filter(|it| !request.agreed.contains(it)).map(String::as_str).collect();
+                let others: Vec<&str> = approvers
+                    .iter()
+                    .filter(|approver| !request.agreed.contains(approver))
+                    .map(String::as_str)
+                    .collect();
                 let count = if request.agreed.is_empty() { "two" } else { "one" };
                 let notice = request
                     .valid_from
@@ -82,8 +85,9 @@ impl Call {
     fn sees_approval(&self, approval: &Approval) -> bool {
         let project = approval.need.project;
         let approvers = self.state.two_person_rule(project).map(|(_, approvers)| approvers);
-        let is_party =
-            |user| approval.requester == Some(user) || approvers.is_some_and(|it| it.contains(&user));
+        let is_party = |user| {
+            approval.requester == Some(user) || approvers.is_some_and(|approvers| approvers.contains(&user))
+        };
         let has_login = self.identity.api_token().is_none();
         approval.is_listed(self.time())
             && (has_login && self.identity.user().is_some_and(is_party)
@@ -95,7 +99,7 @@ impl Call {
             .parse()
             .ok()
             .and_then(|number: u64| Some((number, self.state.tenancy.approvals.get(&number)?)));
-        found.filter(|(_, it)| self.sees_approval(it)).ok_or_else(|| {
+        found.filter(|(_, approval)| self.sees_approval(approval)).ok_or_else(|| {
             Problem::not_found("request", text).remedy("See the open ones: scpctl approval list")
         })
     }
@@ -108,7 +112,7 @@ impl Call {
 
 fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Problem> {
     let id = query.project.as_deref().and_then(|text| text.parse::<Uuid>().ok()).map(ProjectId);
-    if id.is_some_and(|it| call.state.is_only_in_backups(it)) {
+    if id.is_some_and(|project| call.state.is_only_in_backups(project)) {
         return Ok(id);
     }
     query.project.as_deref().map(|text| Ok(call.find_project(text)?.id)).transpose()
@@ -144,7 +148,7 @@ pub(crate) async fn set_two_person_rule(
     let user = |text: &String| {
         call.state
             .find_user(text)
-            .map(|it| it.id)
+            .map(|user| user.id)
             .ok_or_else(|| invalid(format!("there is no user {}", shown(text))))
     };
     let approvers: BTreeSet<_> = body.approvers.iter().map(user).collect::<Result<_, _>>()?;
@@ -161,8 +165,10 @@ pub(crate) async fn set_two_person_rule(
         (status = 200, body = v1::List<v1::Approval>),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_approvals(call: Call) -> Answer {
-    let visible = call.state.tenancy.approvals.iter().filter(|(_, it)| call.sees_approval(it));
-    let items = visible.map(|(number, it)| view::approval(&call.state, *number, it, call.time())).collect();
+    let visible = call.state.tenancy.approvals.iter().filter(|(_, approval)| call.sees_approval(approval));
+    let items = visible
+        .map(|(number, approval)| view::approval(&call.state, *number, approval, call.time()))
+        .collect();
     call.ok(&v1::List { items, next_page_token: None })
 }
 
@@ -184,11 +190,12 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
         None => Command::RequestApproval(Box::new(RequestApproval { need: need.clone(), reason })),
     };
     call.commit(command).await?;
-    let is_meant = |it: &Approval| {
-        (it.requester, &it.need, it.is_emergency) == (call.identity.user(), &need, is_emergency)
+    let is_meant = |approval: &Approval| {
+        (approval.requester, &approval.need, approval.is_emergency)
+            == (call.identity.user(), &need, is_emergency)
     };
-    let newest = call.state.tenancy.approvals.iter().rev().find(|(_, it)| is_meant(it));
-    call.show_approval(newest.map(|(number, it)| (*number, it)))
+    let newest = call.state.tenancy.approvals.iter().rev().find(|(_, approval)| is_meant(approval));
+    call.show_approval(newest.map(|(number, approval)| (*number, approval)))
 }
 
 /// Agree to a request, as one of the rule's approvers. It needs a login, not an API token.
@@ -201,7 +208,7 @@ pub(crate) async fn approve_request(mut call: Call, Path(number): Path<String>) 
     let (number, approval) = call.find_approval(&number)?;
     let decide = DecideApproval { number, project: approval.need.project, agrees: true };
     call.commit(Command::DecideApproval(decide)).await?;
-    call.show_approval(call.state.tenancy.approvals.get(&number).map(|it| (number, it)))
+    call.show_approval(call.state.tenancy.approvals.get(&number).map(|approval| (number, approval)))
 }
 
 /// Reject or withdraw a request, or end an approval or an emergency access.

@@ -41,7 +41,8 @@ impl AuditFilter {
     fn has(&self, entry: &AuditEntry) -> bool {
         let is_by_node = matches!(entry.proposal.actor, Actor::Node(_) | Actor::Leader(_));
         (self.nodes || !is_by_node)
-            && (self.projects.is_empty() || entry.note.project.is_some_and(|it| self.projects.contains(&it)))
+            && (self.projects.is_empty()
+                || entry.note.project.is_some_and(|project| self.projects.contains(&project)))
             && self.user.as_deref().is_none_or(|user| is_by(entry, user))
             && self.object.as_deref().is_none_or(|object| is_about(entry, object))
     }
@@ -167,15 +168,18 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
     let search =
         AuditSearch { before: None, since: Timestamp(0), most: NAMESAKES_MAX, is_wanted, verified_by: None };
     let found = call.cluster().search_audit(search).await?.entries;
-    let found: Vec<_> =
-        found.iter().filter_map(|it| Some((it.note.project?, it.note.name.as_ref()?.to_string()))).collect();
+    let found: Vec<_> = found
+        .iter()
+        .filter_map(|entry| Some((entry.note.project?, entry.note.name.as_ref()?.to_string())))
+        .collect();
     if found.is_empty() { Err(unknown) } else { Ok(found) }
 }
 
 /// Replaces the id of a deleted project with its name, where the query or another entry has it.
 fn name_deleted_projects(items: &mut [v1::AuditEntry], queried: &[(ProjectId, String)]) {
-    let named = items.iter().filter_map(|item| item.project.as_ref()).filter(|it| it.name != it.id);
-    let mut names: BTreeMap<_, _> = named.map(|it| (it.id.clone(), it.name.clone())).collect();
+    let named =
+        items.iter().filter_map(|item| item.project.as_ref()).filter(|project| project.name != project.id);
+    let mut names: BTreeMap<_, _> = named.map(|project| (project.id.clone(), project.name.clone())).collect();
     names.extend(queried.iter().map(|(id, name)| (id.to_string(), name.clone())));
     for project in items.iter_mut().filter_map(|item| item.project.as_mut()) {
         if let Some(name) = names.get(&project.id) {

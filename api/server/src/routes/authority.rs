@@ -65,7 +65,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
     }
     call.needs_level(Level::FOURTH)?;
     let stolen = body.stolen.as_deref().map(|name| node::find(&call, name)).transpose()?;
-    if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|it| it.is_up())) {
+    if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|node| node.is_up())) {
         let name = view::node_reference(&call.state, node).name;
         return Err(Problem::from(Rejection::WrongState {
             subject: Subject::Node(node),
@@ -85,14 +85,14 @@ where
     NodeRequest: From<R>,
 {
     let mut voters = call.cluster().agreement().voters;
-    voters.retain(|voter| call.state.nodes.get(voter).is_some_and(|it| it.is_up()));
+    voters.retain(|voter| call.state.nodes.get(voter).is_some_and(|node| node.is_up()));
     let mut last = "no voter is up".to_owned();
     for voter in voters {
         match call
             .cluster()
             .call(voter, request.clone(), QUICK)
             .await
-            .map_err(|it: ClusterError| it.to_string())
+            .map_err(|error: ClusterError| error.to_string())
         {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(why)) | Err(why) => last = why,

@@ -84,8 +84,8 @@ pub(crate) async fn screen(
     call.look(Access::Screen, Subject::Vm(vm)).await?;
     let screen = call.cluster().screen(vm).await.map_err(|error| {
         let mut problem = Problem::from(error);
-        if let Some(it) = state.compute.vms.get(&vm).filter(|_| problem.code == Code::WrongState.text()) {
-            let name = &it.spec.name;
+        if let Some(found) = state.compute.vms.get(&vm).filter(|_| problem.code == Code::WrongState.text()) {
+            let name = &found.spec.name;
             problem = problem.remedy(format!(
                 "Stop and start it; a reboot is not enough: scpctl vm stop {name} --wait && scpctl vm start {name}"
             ));

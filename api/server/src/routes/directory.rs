@@ -19,10 +19,10 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_directory(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
-    let entries = call.state.tenancy.directory.iter().map(|(key, it)| v1::DirectoryEntry {
+    let entries = call.state.tenancy.directory.iter().map(|(key, stored)| v1::DirectoryEntry {
         kind: key.kind.word().to_owned(),
         id: key.id.clone(),
-        summary: summary(&call.state, it),
+        summary: summary(&call.state, stored),
     });
     call.ok(&v1::Directory { entries: entries.collect() })
 }

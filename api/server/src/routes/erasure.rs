@@ -13,18 +13,24 @@ use crate::{
 
 /// Returns a project's erasure report. If several erased projects had the same name, uses the last one.
 fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
-    let is_named = |id: &ProjectId, it: &ProjectErasure| match text.split_once('/') {
-        Some((department, name)) => (it.department.as_str(), it.name.as_str()) == (department, name),
-        None => it.name.as_str() == text || text.parse() == Ok(*id),
+    let is_named = |id: &ProjectId, erasure: &ProjectErasure| match text.split_once('/') {
+        Some((department, name)) => {
+            (erasure.department.as_str(), erasure.name.as_str()) == (department, name)
+        }
+        None => erasure.name.as_str() == text || text.parse() == Ok(*id),
     };
     let manager = call.identity.user().filter(|_| call.identity.api_token().is_none());
-    let is_visible = |id: &ProjectId, it: &ProjectErasure| {
+    let is_visible = |id: &ProjectId, erasure: &ProjectErasure| {
         call.allowed(Action::WhereRead, Scope::Project(*id))
-            || manager.is_some_and(|user| it.managers.contains(&user))
+            || manager.is_some_and(|user| erasure.managers.contains(&user))
     };
-    let found =
-        call.state.residency.erasures.iter().filter(|(id, it)| is_named(id, it) && is_visible(id, it));
-    let (id, record) = found.max_by_key(|(_, it)| it.started_at).ok_or_else(|| {
+    let found = call
+        .state
+        .residency
+        .erasures
+        .iter()
+        .filter(|(id, erasure)| is_named(id, erasure) && is_visible(id, erasure));
+    let (id, record) = found.max_by_key(|(_, erasure)| erasure.started_at).ok_or_else(|| {
         Problem::not_found("erased project", text).remedy("See the projects that exist: scpctl project list")
     })?;
     let city = call.state.city.as_ref().ok_or(Rejection::NotInitialised)?;

@@ -49,7 +49,8 @@ pub(crate) async fn upload_file(
         let record = files::store(&call, id, project, files::NAME, length, body).await?;
         call.commit(record).await?;
     }
-    let file = call.state.compute.images.get(&id).filter(|it| it.is_archive && it.project == project);
+    let file =
+        call.state.compute.images.get(&id).filter(|image| image.is_archive && image.project == project);
     let file = file
         .ok_or_else(|| Problem::new(Code::IdTaken, "something else has this id").remedy("Make a new id."))?;
     files::await_replica(&call, id).await;
@@ -62,13 +63,12 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Pr
         .parse()
         .ok()
         .and_then(|id: ImageId| call.state.compute.images.get(&id))
-        .filter(|it| it.is_archive);
-    let mut own = call
-        .state
-        .operations
-        .all()
-        .filter(|it| it.phase == OperationPhase::Succeeded && view::operation::is_own(call, it));
-    let found = file.and_then(|file| Some((&**own.find(|it| it.files().any(|id| id == file.id))?, file)));
+        .filter(|image| image.is_archive);
+    let mut own = call.state.operations.all().filter(|operation| {
+        operation.phase == OperationPhase::Succeeded && view::operation::is_own(call, operation)
+    });
+    let found = file
+        .and_then(|file| Some((&**own.find(|operation| operation.files().any(|id| id == file.id))?, file)));
     let gone = || {
         Problem::not_found("file", text)
             .remedy("Export again: a file stays until its download, and for a day at most.")

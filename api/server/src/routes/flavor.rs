@@ -26,8 +26,8 @@ use crate::{
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::FlavorRead, Scope::City)?;
     let filter: Filter<FlavorId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
-    let keeps = |it: &Flavor| filter.keeps(Subject::Flavor(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.compute.flavors, keeps, |it| view::flavor(&call.state, it)))
+    let keeps = |flavor: &Flavor| filter.keeps(Subject::Flavor(flavor.id), &flavor.name, None);
+    call.ok(&filter.page(&call.state.compute.flavors, keeps, |flavor| view::flavor(&call.state, flavor)))
 }
 
 /// One flavor.

@@ -76,7 +76,7 @@ async fn ask(call: &Call, node: NodeId, request: GetHistory) -> Option<(NodeId, 
 fn find(call: &Call, query: &v1::HistoryQuery) -> Result<Option<Object>, Problem> {
     let project = query.project.as_deref();
     let id = || query.id.as_deref().ok_or_else(|| Problem::invalid_field("id", "is needed for this kind"));
-    let resource = |kind| call.find_resource(kind, id()?, project).map(|it| it.id);
+    let resource = |kind| call.find_resource(kind, id()?, project).map(|resource| resource.id);
     Ok(Some(match query.kind {
         HistoryKind::City if query.id.is_some() => {
             return Err(Problem::invalid_field("id", "does not apply to the city"));

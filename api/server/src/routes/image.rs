@@ -41,21 +41,22 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ImageId, v1::ImagePhase> = Filter::new(&call, &query, ByProject::Yes)?;
-    let keep = |it: &Image| {
-        let visible = it.visibility == Visibility::Public
-            || call.allowed(Action::ImageRead, Scope::Project(it.project))
-            || it
+    let keep = |image: &Image| {
+        let visible = image.visibility == Visibility::Public
+            || call.allowed(Action::ImageRead, Scope::Project(image.project))
+            || image
                 .settings
                 .members
                 .keys()
                 .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
         visible
-            && !it.is_deleted
-            && call.may_know(it.id).is_ok()
-            && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
-            && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
+            && !image.is_deleted
+            && call.may_know(image.id).is_ok()
+            && filter.keeps(Subject::Image(image.id), &image.name, Some(image.project))
+            && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, image))
     };
-    call.ok(&filter.page_of(&call.state, &call.state.compute.images, keep, |it| view::image(&call.state, it)))
+    call.ok(&filter
+        .page_of(&call.state, &call.state.compute.images, keep, |image| view::image(&call.state, image)))
 }
 
 /// One image, with its replication progress.
@@ -180,7 +181,8 @@ async fn take_body(
     checksum: Option<&str>,
 ) -> Result<ImageContent, Problem> {
     let digest = checksum.map(str::parse::<Digest>).transpose();
-    let mut check = digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|it| it.check());
+    let mut check =
+        digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|digest| digest.check());
     let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
     let found = differs.clone();
     let file = NewFile { id, project, format: Format::Detected, expected_bytes: left };
@@ -236,7 +238,7 @@ pub(crate) async fn change_image(
     JsonBody(body): JsonBody<v1::ImageChange>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
-    let visibility = body.visibility.map(|it| match it {
+    let visibility = body.visibility.map(|visibility| match visibility {
         v1::Visibility::Private => Visibility::Private,
         v1::Visibility::Public => Visibility::Public,
     });
@@ -252,7 +254,8 @@ pub(crate) async fn change_image(
         body.standalone.then_some(ImageChange::Standalone),
     ];
     let (id, mut changes): (_, Vec<_>) = (image.id, settings.into_iter().flatten().collect());
-    let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
+    let project =
+        |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|project| project.id));
     for text in &body.share_with {
         let project = project(text)?;
         // Sharing stays pending unless the caller also manages the receiving project's images. An accepted

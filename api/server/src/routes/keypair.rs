@@ -25,13 +25,13 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<KeypairId, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
-    let keep = |it: &Keypair| {
-        filter.keeps(Subject::Keypair(it.id), &it.name, Some(it.project))
-            && call.allowed(Action::KeypairRead, Scope::Project(it.project))
+    let keep = |keypair: &Keypair| {
+        filter.keeps(Subject::Keypair(keypair.id), &keypair.name, Some(keypair.project))
+            && call.allowed(Action::KeypairRead, Scope::Project(keypair.project))
     };
-    call.ok(
-        &filter.page_of(&call.state, &call.state.tenancy.keypairs, keep, |it| view::keypair(&call.state, it))
-    )
+    call.ok(&filter.page_of(&call.state, &call.state.tenancy.keypairs, keep, |keypair| {
+        view::keypair(&call.state, keypair)
+    }))
 }
 
 /// One keypair.
@@ -57,7 +57,7 @@ pub(crate) async fn show(
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::KeypairManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     if let Some(project) = project {
         call.may(Action::KeypairManage, Scope::Project(project))?;
     }

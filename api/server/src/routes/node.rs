@@ -178,7 +178,8 @@ pub(crate) async fn restart(
 /// Refuses to remove a node with queued mail, which may have no replica. A node that
 /// is down is exempt, because it may never return.
 async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
-    let Some(node) = call.state.nodes.get(&id).filter(|it| it.is_up() && knows(it, Level::FOURTH)) else {
+    let Some(node) = call.state.nodes.get(&id).filter(|node| node.is_up() && knows(node, Level::FOURTH))
+    else {
         return Ok(());
     };
     let queue = call.cluster().call(id, GetMailQueue {}, QUICK).await.ok();

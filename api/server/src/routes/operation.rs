@@ -39,13 +39,13 @@ fn is_visible(call: &Call, operation: &Operation) -> bool {
     let (action, scope) = operation
         .work
         .project()
-        .map_or((Action::NodeRead, Scope::City), |it| (Action::VmRead, Scope::Project(it)));
+        .map_or((Action::NodeRead, Scope::City), |project| (Action::VmRead, Scope::Project(project)));
     call.allowed(action, scope) || is_own_public_image(call, operation)
 }
 
 fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Operation, Problem> {
-    let found = text.parse().ok().and_then(|id| call.state.operations.get(id)).map(|it| &**it);
-    found.filter(|it| is_visible(call, it)).ok_or_else(|| Problem::not_found("operation", text))
+    let found = text.parse().ok().and_then(|id| call.state.operations.get(id)).map(|operation| &**operation);
+    found.filter(|operation| is_visible(call, operation)).ok_or_else(|| Problem::not_found("operation", text))
 }
 
 /// The running and the recent operations of the caller's projects.
@@ -55,13 +55,13 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Operation, Problem> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_operations(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<OperationId, v1::OperationPhase> = Filter::new(&call, &query, ByProject::Yes)?;
-    let kept = call.state.operations.all().filter(|it| {
-        is_visible(&call, it)
-            && filter.keeps(it.work.subject(), it.work.name(), it.work.project())
-            && filter.phase.is_none_or(|wanted| wanted == view::phase(it))
+    let kept = call.state.operations.all().filter(|operation| {
+        is_visible(&call, operation)
+            && filter.keeps(operation.work.subject(), operation.work.name(), operation.work.project())
+            && filter.phase.is_none_or(|wanted| wanted == view::phase(operation))
     });
-    let by_id: BTreeMap<_, _> = kept.map(|it| (it.id, it)).collect();
-    call.ok(&filter.page_over(by_id.into_iter(), |it| Some(view::operation(&call, it))))
+    let by_id: BTreeMap<_, _> = kept.map(|operation| (operation.id, operation)).collect();
+    call.ok(&filter.page_over(by_id.into_iter(), |operation| Some(view::operation(&call, operation))))
 }
 
 /// Start a workflow, such as a push or the import of a dump. The response does not wait for it.

@@ -68,11 +68,13 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     let settings = state.app_settings();
     let from = &settings.registries;
     let mirrors = [&from.pypi, &from.npm, &from.composer, &from.debian].into_iter().flatten();
-    let tokens = settings.mail.iter().flat_map(|it| &it.oauth).map(|it| &it.token_url);
-    let webhooks =
-        state.each::<Alert>().filter(|(resource, _)| resource.project.is_none()).map(|(_, it)| &it.address);
+    let tokens = settings.mail.iter().flat_map(|mail| &mail.oauth).map(|oauth| &oauth.token_url);
+    let webhooks = state
+        .each::<Alert>()
+        .filter(|(resource, _)| resource.project.is_none())
+        .map(|(_, alert)| &alert.address);
     let mut all: Vec<_> = mirrors.chain(tokens).chain(webhooks).map(|url| (url.clone(), None)).collect();
-    all.extend(settings.acme.iter().map(|it| (it.directory.clone(), it.root.clone())));
+    all.extend(settings.acme.iter().map(|acme| (acme.directory.clone(), acme.root.clone())));
     all.extend(state.backups.targets.values().filter_map(|target| match &target.access.location {
         TargetLocation::S3 { endpoint, authority, .. } => Some((endpoint.clone(), authority.clone())),
         TargetLocation::Sftp { host, port, .. } if host.contains(':') => {
@@ -116,11 +118,11 @@ pub(crate) async fn show_mail_queue(call: Call) -> Answer {
         queue.total += total;
         for mail in mails {
             let app = call.state.resources.get(&ResourceKey { kind: Kind::App, id: mail.app });
-            let project = app.and_then(|it| call.state.name_of(Subject::Project(it.project?)));
+            let project = app.and_then(|resource| call.state.name_of(Subject::Project(resource.project?)));
             queue.mails.push(v1::QueuedMail {
                 node: node.clone(),
                 project: project.map(ToString::to_string).unwrap_or_default(),
-                app: app.map_or_else(|| mail.app.to_string(), |it| it.name.to_string()),
+                app: app.map_or_else(|| mail.app.to_string(), |resource| resource.name.to_string()),
                 queued_at: mail.queued_at.into(),
                 bytes: mail.bytes,
                 error: mail.error,
@@ -174,8 +176,9 @@ fn proxy_url(text: &str) -> Result<String, &'static str> {
 }
 
 fn hosts(list: &[String]) -> Result<Vec<String>, String> {
-    let is_label =
-        |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    };
     let read = |text: &str| {
         let host = text.trim_start_matches("*.").trim_matches('.').to_ascii_lowercase();
         let is_domain = host.split('.').all(is_label) && host.contains(char::is_alphabetic);
@@ -184,7 +187,7 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
             false => Err(format!("{text:?} is not a domain, an address, or a CIDR block such as 10.0.0.0/8")),
         }
     };
-    list.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(read).collect()
+    list.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).map(read).collect()
 }
 
 /// Validates the proxy's CA certificate; returns `None` for an empty text. A private key is rejected, because every tenant can
@@ -197,8 +200,8 @@ fn authority(pem: &str) -> Result<Option<String>, &'static str> {
         return Err("contains a private key; give only the certificate");
     }
     let mut roots = RootCertStore::empty();
-    let is_valid =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).all(|it| it.is_ok_and(|it| roots.add(it).is_ok()));
+    let is_valid = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .all(|parsed| parsed.is_ok_and(|certificate| roots.add(certificate).is_ok()));
     if is_valid && !roots.is_empty() { Ok(Some(pem.to_owned())) } else { Err("must be certificates in PEM") }
 }
 

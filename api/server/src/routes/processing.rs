@@ -47,23 +47,33 @@ pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQue
 
 fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::ProcessingActivity {
     let reference = view::project_reference(state, project.id);
-    let own =
-        || places.holdings.iter().filter(|it| it.project.as_ref().is_some_and(|it| it.id == reference.id));
-    let known = own().filter(|it| it.country != v1::COUNTRY_UNKNOWN);
+    let own = || {
+        places
+            .holdings
+            .iter()
+            .filter(|holding| holding.project.as_ref().is_some_and(|project| project.id == reference.id))
+    };
+    let known = own().filter(|holding| holding.country != v1::COUNTRY_UNKNOWN);
     let locations: BTreeSet<String> =
-        known.map(|it| format!("{} ({})", it.country, it.legal_basis)).collect();
-    let outside = own().filter_map(|it| {
-        Some(format!("{} {}, {}", it.kind.replace('_', " "), it.name, it.outside.as_ref()?.place))
+        known.map(|holding| format!("{} ({})", holding.country, holding.legal_basis)).collect();
+    let outside = own().filter_map(|holding| {
+        Some(format!(
+            "{} {}, {}",
+            holding.kind.replace('_', " "),
+            holding.name,
+            holding.outside.as_ref()?.place
+        ))
     });
-    let rules = state.residency.projects.get(&project.id).map(|it| it.rules.clone()).unwrap_or_default();
+    let rules =
+        state.residency.projects.get(&project.id).map(|project| project.rules.clone()).unwrap_or_default();
     let notes = state.tenancy.annotations.get(&Subject::Project(project.id));
     v1::ProcessingActivity {
         department: state
             .name_of(Subject::Department(project.department))
             .map(ToString::to_string)
             .unwrap_or_default(),
-        purposes: notes.map(|it| it.description.clone()).filter(|text| !text.is_empty()),
-        legal_basis: notes.and_then(|it| it.metadata.get("legal-basis").cloned()),
+        purposes: notes.map(|notes| notes.description.clone()).filter(|text| !text.is_empty()),
+        legal_basis: notes.and_then(|notes| notes.metadata.get("legal-basis").cloned()),
         systems: systems(state, project),
         data_classes: rules.classes.iter().map(ToString::to_string).collect(),
         policy: rules.policy.clauses.iter().map(|clause| clause.sentence()).collect(),
@@ -83,15 +93,17 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
 }
 
 fn resources<'a>(state: &'a State, project: &'a Project, kind: Kind) -> impl Iterator<Item = &'a Resource> {
-    state.resources_of(kind).filter(|it| it.project == Some(project.id) && !it.is_trashed())
+    state.resources_of(kind).filter(|resource| resource.project == Some(project.id) && !resource.is_trashed())
 }
 
 fn systems(state: &State, project: &Project) -> Vec<String> {
     let vms = state.compute.vms.values().filter(|vm| vm.spec.project == project.id);
     let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
-    let others = kinds.flat_map(|kind| resources(state, project, kind)).map(|it| Subject::Resource(it.key()));
+    let others = kinds
+        .flat_map(|kind| resources(state, project, kind))
+        .map(|resource| Subject::Resource(resource.key()));
     let all: BTreeSet<String> =
-        vms.map(|vm| Subject::Vm(vm.id)).chain(others).map(|it| state.title(it)).collect();
+        vms.map(|vm| Subject::Vm(vm.id)).chain(others).map(|subject| state.title(subject)).collect();
     all.into_iter().collect()
 }
 
@@ -104,7 +116,7 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
             && state.forbids_project(project.id, treaty.country, now).is_none();
         let location = TargetLocation::Partner { city: city.name.clone() };
         may_see
-            || targets(state, project, now).any(|(_, it)| it.access.location == location)
+            || targets(state, project, now).any(|(_, target)| target.access.location == location)
             || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
     });
     let phrase = |(city, treaty): (&Resource, &Treaty)| {
@@ -134,7 +146,8 @@ fn schedules<'a>(
     state: &'a State,
     project: &'a Project,
 ) -> impl Iterator<Item = (&'a Resource, &'a BackupSchedule)> {
-    resources(state, project, Kind::BackupSchedule).filter_map(|it| Some((it, BackupSchedule::of(&it.spec)?)))
+    resources(state, project, Kind::BackupSchedule)
+        .filter_map(|resource| Some((resource, BackupSchedule::of(&resource.spec)?)))
 }
 
 fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
@@ -142,13 +155,13 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     let trash = format!("trash: {}", days(state.trash_retention_s(project.id)));
     let databases = resources(state, project, Kind::Database).next();
     let databases = databases.map(|_| format!("backups of databases: {}", days(BACKUP_RETENTION_MS / 1000)));
-    let schedules = schedules(state, project).map(|(it, schedule)| {
+    let schedules = schedules(state, project).map(|(resource, schedule)| {
         let unit = match schedule.every {
             Every::Hour => "hour",
             Every::Day => "day",
             Every::Week => "week",
         };
-        format!("backup schedule {}: {}", it.name, count(schedule.keep.into(), unit))
+        format!("backup schedule {}: {}", resource.name, count(schedule.keep.into(), unit))
     });
     let vaults = state.residency.vaults.iter();
     let vaults =
@@ -167,9 +180,9 @@ fn test_restores(state: &State, project: &Project) -> Vec<String> {
     let day = |at: Option<Timestamp>| {
         at.filter(|at| at.0 > 0).map_or_else(|| "never".into(), |at| Day::of(at).to_string())
     };
-    let databases = resources(state, project, Kind::Database).map(|it| {
-        let checked_at = state.storage.databases.get(&it.id).map(|status| status.backup.checked_at);
-        format!("database {}: {}", it.name, day(checked_at))
+    let databases = resources(state, project, Kind::Database).map(|resource| {
+        let checked_at = state.storage.databases.get(&resource.id).map(|status| status.backup.checked_at);
+        format!("database {}: {}", resource.name, day(checked_at))
     });
     let volumes =
         schedules(state, project).flat_map(|(_, schedule)| &schedule.volumes).map(|(id, backups)| {
@@ -177,8 +190,13 @@ fn test_restores(state: &State, project: &Project) -> Vec<String> {
             format!("{}: {} (read back and compared)", state.title(volume), day(backups.checked_at))
         });
     let services = view::backup_catalog::services(state, project.id, &project.name, None).into_iter();
-    let proofs = services.filter_map(|it| {
-        Some(format!("{} {}: {} (from a backup target)", it.kind, it.name, Day::of(it.proven_at?.0)))
+    let proofs = services.filter_map(|service| {
+        Some(format!(
+            "{} {}: {} (from a backup target)",
+            service.kind,
+            service.name,
+            Day::of(service.proven_at?.0)
+        ))
     });
     databases.chain(volumes).chain(proofs).collect()
 }

@@ -26,8 +26,10 @@ use crate::{
 pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::DepartmentRead, Scope::City)?;
     let filter: Filter<DepartmentId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
-    let keep = |it: &Department| filter.keeps(Subject::Department(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.tenancy.departments, keep, |it| view::department(&call.state, it)))
+    let keep =
+        |department: &Department| filter.keeps(Subject::Department(department.id), &department.name, None);
+    call.ok(&filter
+        .page(&call.state.tenancy.departments, keep, |department| view::department(&call.state, department)))
 }
 
 /// One department.
@@ -81,11 +83,11 @@ pub(crate) async fn delete_department(mut call: Call, Path(department): Path<Str
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ProjectId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
-    let keep = |it: &Project| {
-        filter.keeps(Subject::Project(it.id), &it.name, None)
-            && call.allowed(Action::ProjectRead, Scope::Project(it.id))
+    let keep = |project: &Project| {
+        filter.keeps(Subject::Project(project.id), &project.name, None)
+            && call.allowed(Action::ProjectRead, Scope::Project(project.id))
     };
-    call.ok(&filter.page(&call.state.tenancy.projects, keep, |it| view::project(&call.state, it)))
+    call.ok(&filter.page(&call.state.tenancy.projects, keep, |project| view::project(&call.state, project)))
 }
 
 /// One project.
@@ -110,7 +112,9 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     let id = invalid.id(body.id.as_deref(), ProjectId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let department = match &body.department {
-        Some(text) => call.find_department(text).map(|it| it.id).map_err(|problem| problem.detail),
+        Some(text) => {
+            call.find_department(text).map(|department| department.id).map_err(|problem| problem.detail)
+        }
         None if call.state.tenancy.departments.len() == 1 => {
             Ok(*call.state.tenancy.departments.keys().next().expect("there is exactly one"))
         }

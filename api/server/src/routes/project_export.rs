@@ -130,7 +130,13 @@ pub(crate) async fn start_export_download(
         for text in &body.resumes {
             let snapshot: ImageId =
                 text.parse().map_err(|_| Problem::invalid_field("resumes", "is not a UUID"))?;
-            if call.state.storage.volumes.keys().any(|it| call.state.has_export_snapshot(*it, snapshot)) {
+            if call
+                .state
+                .storage
+                .volumes
+                .keys()
+                .any(|volume| call.state.has_export_snapshot(*volume, snapshot))
+            {
                 plan.resumes.push(snapshot);
             }
         }
@@ -138,7 +144,7 @@ pub(crate) async fn start_export_download(
         for name in &body.volumes {
             let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
             let status = call.state.storage.volumes.get(&volume.id);
-            if status.is_some_and(|it| it.contents != Contents::Untouched)
+            if status.is_some_and(|status| status.contents != Contents::Untouched)
                 && !plan.volumes.contains(&volume.id)
             {
                 call.look(Access::Content, Subject::Resource(volume.key())).await?;
@@ -162,11 +168,9 @@ async fn change_download(
 ) -> Result<OperationId, Problem> {
     let project = managed(call, project)?.0;
     let id: OperationId = text.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
-    let found = call
-        .state
-        .operations
-        .get(id)
-        .filter(|it| it.work.is(OperationKind::ExportDownload) && it.work.project() == Some(project));
+    let found = call.state.operations.get(id).filter(|operation| {
+        operation.work.is(OperationKind::ExportDownload) && operation.work.project() == Some(project)
+    });
     let command = found.ok_or_else(|| Problem::not_found("operation", text))?.command(change);
     call.commit(command).await.map(|()| id)
 }
@@ -183,9 +187,13 @@ pub(crate) async fn renew_export_download(
 ) -> Answer {
     let id = change_download(&mut call, &project, &id, OperationChange::Renew).await?;
     let (operation, mut snapshots) = (call.made(call.state.operations.get(id))?, BTreeMap::new());
-    for (volume, it) in call.state.export_snapshots(id) {
-        let new = v1::ExportSnapshot { id: it.id.to_string(), volumes: Vec::new(), taken_at: it.at.into() };
-        snapshots.entry(it.id).or_insert(new).volumes.push(volume.to_string());
+    for (volume, snapshot) in call.state.export_snapshots(id) {
+        let new = v1::ExportSnapshot {
+            id: snapshot.id.to_string(),
+            volumes: Vec::new(),
+            taken_at: snapshot.at.into(),
+        };
+        snapshots.entry(snapshot.id).or_insert(new).volumes.push(volume.to_string());
     }
     call.ok(&v1::ExportDownload {
         operation: view::operation::operation(&call, operation),

@@ -37,9 +37,13 @@ fn group_role(state: &State, group: &str, role: MappedRole) -> v1::GroupRole {
     v1::GroupRole { group: group.to_owned(), project, role: role.to_lowercase() }
 }
 
-fn mapped_role(call: &Call, it: &v1::GroupRole) -> Result<(String, MappedRole), Unusable> {
-    let project = it.project.as_deref().map(|text| call.find_project(text).map(|it| it.id)).transpose()?;
-    let role = match (project, it.role.as_str()) {
+fn mapped_role(call: &Call, mapping: &v1::GroupRole) -> Result<(String, MappedRole), Unusable> {
+    let project = mapping
+        .project
+        .as_deref()
+        .map(|text| call.find_project(text).map(|project| project.id))
+        .transpose()?;
+    let role = match (project, mapping.role.as_str()) {
         (None, "admin") => MappedRole::City(CityRole::Admin),
         (None, "operator") => MappedRole::City(CityRole::Operator),
         (None, "auditor") => MappedRole::City(CityRole::Auditor),
@@ -52,7 +56,7 @@ fn mapped_role(call: &Call, it: &v1::GroupRole) -> Result<(String, MappedRole), 
             );
         }
     };
-    let group = providers::folded(&it.group);
+    let group = providers::folded(&mapping.group);
     if group.is_empty() || control_character(&group).is_some() {
         return Err("needs a group's name".into());
     }
@@ -94,7 +98,7 @@ fn respond(call: &Call, name: &str) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_login_directories(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
-    let items = call.state.providers().map(|(name, it)| shown(&call.state, name, it)).collect();
+    let items = call.state.providers().map(|(name, provider)| shown(&call.state, name, provider)).collect();
     call.ok(&v1::LoginDirectories { items })
 }
 
@@ -147,14 +151,19 @@ pub(crate) async fn change_login_directory(
     store(call, &name, before, body).await
 }
 
-fn merged(call: &Call, mut it: Provider, body: &v1::DirectorySettings, invalid: &mut Invalid) -> Provider {
+fn merged(
+    call: &Call,
+    mut provider: Provider,
+    body: &v1::DirectorySettings,
+    invalid: &mut Invalid,
+) -> Provider {
     for (field, stored, given) in [
-        ("account", &mut it.account, &body.account),
-        ("base", &mut it.base, &body.base),
-        ("group_base", &mut it.group_base, &body.group_base),
-        ("user_filter", &mut it.user_filter, &body.user_filter),
-        ("groups_claim", &mut it.groups_claim, &body.groups_claim),
-        ("console_url", &mut it.console_url, &body.console_url),
+        ("account", &mut provider.account, &body.account),
+        ("base", &mut provider.base, &body.base),
+        ("group_base", &mut provider.group_base, &body.group_base),
+        ("user_filter", &mut provider.user_filter, &body.user_filter),
+        ("groups_claim", &mut provider.groups_claim, &body.groups_claim),
+        ("console_url", &mut provider.console_url, &body.console_url),
     ] {
         if let Some(given) = given {
             given.trim().clone_into(stored);
@@ -162,54 +171,62 @@ fn merged(call: &Call, mut it: Provider, body: &v1::DirectorySettings, invalid: 
         }
     }
     if !body.urls.is_empty() {
-        it.urls.clone_from(&body.urls);
+        provider.urls.clone_from(&body.urls);
     }
-    it.ca = body.ca.clone().unwrap_or(it.ca);
-    it.secret.0 = body.secret.clone().unwrap_or(it.secret.0);
-    it.has_second_factor = body.has_second_factor.unwrap_or(it.has_second_factor);
+    provider.ca = body.ca.clone().unwrap_or(provider.ca);
+    provider.secret.0 = body.secret.clone().unwrap_or(provider.secret.0);
+    provider.has_second_factor = body.has_second_factor.unwrap_or(provider.has_second_factor);
     for group in &body.unmap {
-        let (group, count) = (providers::folded(group), it.roles.len());
-        it.roles.retain(|(mapped, _)| *mapped != group);
-        invalid.check(it.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
+        let (group, count) = (providers::folded(group), provider.roles.len());
+        provider.roles.retain(|(mapped, _)| *mapped != group);
+        invalid.check(provider.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
     }
-    it.roles.extend(body.map.iter().filter_map(|role| invalid.take("map", mapped_role(call, role))));
-    it
+    provider.roles.extend(body.map.iter().filter_map(|role| invalid.take("map", mapped_role(call, role))));
+    provider
 }
 
 fn parsed(url: &str, schemes: &[&str]) -> Option<Url> {
-    let is_plain = |it: &Url| {
-        it.has_host() && it.username().is_empty() && it.password().is_none() && it.query().is_none()
+    let is_plain = |url: &Url| {
+        url.has_host() && url.username().is_empty() && url.password().is_none() && url.query().is_none()
     };
-    Url::parse(url)
-        .ok()
-        .filter(|it| is_plain(it) && schemes.contains(&it.scheme()) && control_character(url).is_none())
+    Url::parse(url).ok().filter(|parsed| {
+        is_plain(parsed) && schemes.contains(&parsed.scheme()) && control_character(url).is_none()
+    })
 }
 
-fn validate(it: &mut Provider, invalid: &mut Invalid) {
-    let is_oidc = it.issuer().is_some();
+fn validate(provider: &mut Provider, invalid: &mut Invalid) {
+    let is_oidc = provider.issuer().is_some();
     let (schemes, limit) = if is_oidc { (&["https"][..], 1) } else { (&["ldaps", "ldap"][..], URLS_MAX) };
-    let fits =
-        (1..=limit).contains(&it.urls.len()) && it.urls.iter().all(|url| parsed(url, schemes).is_some());
+    let fits = (1..=limit).contains(&provider.urls.len())
+        && provider.urls.iter().all(|url| parsed(url, schemes).is_some());
     invalid.check(fits, "urls", "give up to three ldaps:// or ldap:// servers, or one https:// issuer");
-    invalid.check(!it.account.is_empty(), "account", "is needed: the service account, or the client id");
-    if !it.ca.is_empty() {
-        invalid.take("ca", ldap::roots(&it.ca));
-        invalid.check(!it.ca.contains("PRIVATE KEY"), "ca", "must not contain a private key");
+    invalid.check(
+        !provider.account.is_empty(),
+        "account",
+        "is needed: the service account, or the client id",
+    );
+    if !provider.ca.is_empty() {
+        invalid.take("ca", ldap::roots(&provider.ca));
+        invalid.check(!provider.ca.contains("PRIVATE KEY"), "ca", "must not contain a private key");
     }
-    let filter = &it.user_filter;
+    let filter = &provider.user_filter;
     let is_filter = !is_oidc && filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
     invalid.check(
         filter.is_empty() || is_filter,
         "user_filter",
         "is an LDAP filter in parentheses, for LDAP only",
     );
-    invalid.check(is_oidc || !it.has_second_factor, "has_second_factor", "applies only to OpenID providers");
-    let has_domain = it.roles.iter().any(|role| role.0.contains('\\'));
+    invalid.check(
+        is_oidc || !provider.has_second_factor,
+        "has_second_factor",
+        "applies only to OpenID providers",
+    );
+    let has_domain = provider.roles.iter().any(|role| role.0.contains('\\'));
     invalid.check(is_oidc || !has_domain, "map", "give the group's name without its domain");
     if is_oidc {
-        let url = parsed(&it.console_url, &["https"])
+        let url = parsed(&provider.console_url, &["https"])
             .ok_or("is needed, for example https://cloud.town.example:8443");
-        it.console_url = invalid
+        provider.console_url = invalid
             .take("console_url", url)
             .map(|url| url.origin().ascii_serialization())
             .unwrap_or_default();
@@ -228,7 +245,8 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     // Require the secret again if the server changes, so that a caller cannot have the stored secret sent to
     // a server of their choice.
     let is_same_server = provider.urls == before.urls && provider.ca == before.ca;
-    let has_secret = body.secret.as_ref().map_or(is_same_server, |it| secret::is_clear(it.as_bytes()));
+    let has_secret =
+        body.secret.as_ref().map_or(is_same_server, |secret| secret::is_clear(secret.as_bytes()));
     invalid.check(has_secret, "secret", "is needed for a new URL or CA");
     invalid.finish()?;
     let name = valid(name);
@@ -315,9 +333,9 @@ async fn test(
         let account = connection.account(&entry, call.cluster().now()).await?;
         let groups = account.ok_or("the account is disabled or has expired")?.groups;
         let mut roles = shown(&call.state, &provider.name, &provider.settings).roles;
-        roles.retain(|it| groups.contains(&it.group));
+        roles.retain(|role| groups.contains(&role.group));
         steps.push(format!("groups: {}", Vec::from_iter(groups).join(", ")));
-        steps.extend(roles.iter().map(|it| format!("role: {it}")));
+        steps.extend(roles.iter().map(|role| format!("role: {role}")));
         if roles.is_empty() {
             steps.push("no group has a role: this person can log in only to staff-only applications".into());
         }

@@ -75,14 +75,16 @@ fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) 
     if highest >= call.state.class_of_project(project) {
         return Ok(());
     }
-    let own = call.state.resources_and_trash_of(Kind::App).filter(|it| it.project == Some(project));
-    for app in own.filter_map(|it| call.state.app(it.id)) {
-        let templates = app.status.releases.values().map(|it| &it.template).chain([&app.spec.template]);
-        for origin in templates.filter_map(|it| it.origin.as_deref()) {
+    let own =
+        call.state.resources_and_trash_of(Kind::App).filter(|resource| resource.project == Some(project));
+    for app in own.filter_map(|resource| call.state.app(resource.id)) {
+        let templates =
+            app.status.releases.values().map(|release| &release.template).chain([&app.spec.template]);
+        for origin in templates.filter_map(|template| template.origin.as_deref()) {
             // Skip the signature check, which was done when the release was installed.
             let Some(Said::Origin(entry)) = signed::unverified(&origin.document) else { continue };
-            let class = entry.data_class.as_deref().and_then(|it| it.parse::<DataClass>().ok());
-            if let Some(class) = class.filter(|it| *it > highest) {
+            let class = entry.data_class.as_deref().and_then(|class| class.parse::<DataClass>().ok());
+            if let Some(class) = class.filter(|class| *class > highest) {
                 let why = format!("app {} came from {} as {class} data", app.resource.name, origin.city);
                 return Err(Problem::invalid_field("classes", why));
             }

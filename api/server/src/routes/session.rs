@@ -73,7 +73,7 @@ pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts)
     // the console's first request replaces it here.
     let masked = session::masked(&parts.headers, cookie, call.state.level);
     let mut response = call.ok(&view(masked.as_deref().unwrap_or(cookie), end.expires_at))?;
-    response.headers_mut().extend(masked.map(|it| (header::SET_COOKIE, session::set_cookie(&it))));
+    response.headers_mut().extend(masked.map(|value| (header::SET_COOKIE, session::set_cookie(&value))));
     Ok(response)
 }
 

@@ -74,7 +74,8 @@ fn as_text(problem: Problem) -> Response {
 pub(crate) async fn list_login_methods(State(server): State<Server>) -> Answer {
     let state = server.shared.cluster.read(Consistency::Stale).await?.state;
     let providers = state.providers().filter(|it| it.1.issuer().is_some());
-    let providers = providers.map(|(name, it)| (name.to_string(), it.console_url.clone())).collect();
+    let providers =
+        providers.map(|(name, provider)| (name.to_string(), provider.console_url.clone())).collect();
     Ok(Json(v1::LoginMethods { providers }).into_response())
 }
 
@@ -87,10 +88,11 @@ pub(crate) async fn start(State(server): State<Server>, parts: Parts) -> Respons
 async fn redirect(server: &Server, query: &str) -> Answer {
     let state = server.shared.cluster.read(Consistency::Stale).await?.state;
     let provider = Opened::named(server, &state, &oidc::parameter(query, "directory").unwrap_or_default())?;
-    let then = oidc::parameter(query, "then").filter(|it| is_route(it)).unwrap_or_default();
+    let then = oidc::parameter(query, "then").filter(|route| is_route(route)).unwrap_or_default();
     let pending = format!("{}~{then}", oidc::new_pending(&provider.name));
     let issuer = Issuer::discover(server, &provider).await;
-    let url = issuer.and_then(|it| it.login_url(&redirect_uri(&provider.settings), &pending, &["groups"]));
+    let url =
+        issuer.and_then(|issuer| issuer.login_url(&redirect_uri(&provider.settings), &pending, &["groups"]));
     let url = url.map_err(|cause| provider.unavailable(&cause))?;
     Ok(([(header::SET_COOKIE, pending_cookie(&pending, PENDING_S))], Redirect::to(&url)).into_response())
 }
@@ -101,7 +103,7 @@ pub(crate) async fn callback(State(server): State<Server>, request: Request) -> 
     let pending = session::named_cookie(&parts.headers, PENDING_COOKIE).unwrap_or_default();
     match finish(&server, parts.uri.query().unwrap_or_default(), pending, address).await {
         Ok(token) => {
-            let then = pending.split('~').nth(2).filter(|it| is_route(it)).unwrap_or_default();
+            let then = pending.split('~').nth(2).filter(|route| is_route(route)).unwrap_or_default();
             let headers = AppendHeaders([
                 (header::SET_COOKIE, session::set_cookie(&token)),
                 (header::SET_COOKIE, pending_cookie("", 0)),
@@ -123,11 +125,12 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
     let state = freshest(server).await?.state;
     let provider = Opened::named(server, &state, oidc::provider_of(pending))?;
     let redeemed = async {
-        let issuer = Issuer::discover(server, &provider).await.map_err(|it| provider.unavailable(&it))?;
+        let issuer =
+            Issuer::discover(server, &provider).await.map_err(|error| provider.unavailable(&error))?;
         issuer
             .redeem(&redirect_uri(&provider.settings), &code, pending)
             .await
-            .map_err(|it| provider.unavailable(&it))
+            .map_err(|error| provider.unavailable(&error))
     };
     let (account, _) = providers::limited(server, redeemed).await?;
     let (state, user) = users::admit(server, &state, &provider, &account, address).await?;
@@ -161,8 +164,11 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
             return Err(Problem::new(Code::Forbidden, "only a session of the console can approve a login"));
         }
     };
-    let id =
-        HEXLOWER.decode(body.challenge.as_bytes()).ok().filter(|it| it.len() == 32).and_then(|it| id_of(&it));
+    let id = HEXLOWER
+        .decode(body.challenge.as_bytes())
+        .ok()
+        .filter(|bytes| bytes.len() == 32)
+        .and_then(|bytes| id_of(&bytes));
     let id = id.ok_or_else(|| Problem::invalid_field("challenge", "is incomplete; open the whole link"))?;
     let user = call.state.tenancy.users.get(&claims.user);
     attempts::login(&call.server, user, "", Ipv4Addr::UNSPECIFIED.into(), None).await;

@@ -49,7 +49,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     if !nodes_shown {
         status.nodes.clear();
         let is_own = |project: Option<_>| {
-            project.is_some_and(|it| call.allowed(Action::EventRead, Scope::Project(it)))
+            project.is_some_and(|project| call.allowed(Action::EventRead, Scope::Project(project)))
         };
         status.warnings.extend(view::approvals::project_warnings(&call.state, call.cluster().now(), is_own));
         status.vms = v1::VmCounts::default();

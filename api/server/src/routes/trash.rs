@@ -87,14 +87,20 @@ impl Call {
 
     /// Finds an entry by id or name, among those that the caller may see.
     fn find_entry(&self, text: &str, query: &v1::TrashQuery) -> Result<&Resource, Problem> {
-        let project =
-            query.project.as_deref().map(|text| self.find_project(text)).transpose()?.map(|it| it.id);
+        let project = query
+            .project
+            .as_deref()
+            .map(|text| self.find_project(text))
+            .transpose()?
+            .map(|project| project.id);
         let candidates = self.state.trash().filter(|entry| {
             project.is_none_or(|project| entry.project == Some(project))
                 && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
                 && self.sees_entry(entry)
         });
-        let is_meant = |it: &&Resource| it.trash_name().as_str() == text || it.trash_subject().id() == text;
+        let is_meant = |resource: &&Resource| {
+            resource.trash_name().as_str() == text || resource.trash_subject().id() == text
+        };
         let found: Vec<&Resource> = candidates.filter(is_meant).collect();
         match found[..] {
             [entry] => Ok(entry),
@@ -132,7 +138,9 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
         project: project_reference(state, entry.project?),
         size_mib: entry.disk_mib()
             + state.trashed_with(entry).into_iter().map(Resource::disk_mib).sum::<u64>(),
-        volumes: disks.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() }).collect(),
+        volumes: disks
+            .map(|disk| v1::Reference { id: disk.id.to_string(), name: disk.name.to_string() })
+            .collect(),
         lost_database: !state.lost_data(entry, Kind::Database).is_empty(),
         lost_share: !state.lost_data(entry, Kind::Volume).is_empty(),
         addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
@@ -149,14 +157,14 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
 pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<String, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let disks_of_vms: BTreeSet<_> =
-        call.state.trash().flat_map(|it| call.state.trashed_with(it)).map(Resource::key).collect();
-    let kept =
-        call.state.trash().filter(|it| !disks_of_vms.contains(&it.key())).filter(|it| {
-            filter.keeps(it.trash_subject(), it.trash_name(), it.project) && call.sees_entry(it)
-        });
+        call.state.trash().flat_map(|entry| call.state.trashed_with(entry)).map(Resource::key).collect();
+    let kept = call.state.trash().filter(|entry| !disks_of_vms.contains(&entry.key())).filter(|entry| {
+        filter.keeps(entry.trash_subject(), entry.trash_name(), entry.project) && call.sees_entry(entry)
+    });
     // The key includes the kind, because two kinds may have the same id.
     let key = |subject: Subject| format!("{}/{}", subject.id(), subject.kind());
-    let mut entries: Vec<(String, &Resource)> = kept.map(|it| (key(it.trash_subject()), it)).collect();
+    let mut entries: Vec<(String, &Resource)> =
+        kept.map(|entry| (key(entry.trash_subject()), entry)).collect();
     entries.sort_by(|(a, _), (b, _)| a.cmp(b));
     call.ok(&filter.page_over(entries.into_iter(), |entry| view(&call.state, entry)))
 }

@@ -75,12 +75,17 @@ pub(crate) async fn list_vaults(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let (state, now) = (&call.state, call.cluster().now());
     call.ok(&v1::VaultList {
-        vaults: state.residency.vaults.iter().map(|(city, it)| view::vault(state, city, it, now)).collect(),
+        vaults: state
+            .residency
+            .vaults
+            .iter()
+            .map(|(city, vault)| view::vault(state, city, vault, now))
+            .collect(),
         hosted: state
             .residency
             .hosted_vaults
             .iter()
-            .map(|(city, it)| view::hosted(state, city, it, now))
+            .map(|(city, vault)| view::hosted(state, city, vault, now))
             .collect(),
     })
 }
@@ -98,14 +103,18 @@ pub(crate) async fn set_vault(
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let (city, covered) = partner(&call, &city)?;
-    let of_target = call.state.target_in(&city).map(|(_, it)| VaultSettings::of_target(&it.settings));
-    let before =
-        call.state.residency.vaults.get(&city).map(|it| it.settings.clone()).or(of_target).unwrap_or_else(
-            || {
-                let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
-                VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
-            },
-        );
+    let of_target = call.state.target_in(&city).map(|(_, target)| VaultSettings::of_target(&target.settings));
+    let before = call
+        .state
+        .residency
+        .vaults
+        .get(&city)
+        .map(|vault| vault.settings.clone())
+        .or(of_target)
+        .unwrap_or_else(|| {
+            let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
+            VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
+        });
     let class = |text: &String| match text.parse::<DataClass>() {
         Ok(class) if class > covered => {
             Err(format!("the treaty with {city} covers no more than {covered} data"))
@@ -169,7 +178,7 @@ pub(crate) async fn restore_from_vault(
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
-    change(call, city, VaultChange::Restore { to: body.to.map(|it| it.0) }).await
+    change(call, city, VaultChange::Restore { to: body.to.map(|time| time.0) }).await
 }
 
 fn listing(reply: VaultReply) -> Result<Listing, Problem> {
@@ -198,14 +207,14 @@ pub(crate) async fn list_vault_backups(
 ) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let (city, _) = partner(&call, &city)?;
-    let request = VaultRequest::List { to: moment.to.map(|it| it.0) };
+    let request = VaultRequest::List { to: moment.to.map(|time| time.0) };
     let asked =
         call.cluster().call(call.cluster().node(), AskPartnerVault { partner: city.clone(), request }, SLOW);
     let late = |_| ClusterError::CityUnreachable { city: city.clone(), why: "no answer in time".into() };
     let reply = tokio::time::timeout(SLOW, asked).await.map_err(late)??;
     let reply = reply.map_err(|why| Problem::new(Code::CityUnreachable, why))?;
     let mut stored = listing(reply)?;
-    view::merge(&mut stored, view::in_target(&call.state, &city, moment.to.map(|it| it.0)));
+    view::merge(&mut stored, view::in_target(&call.state, &city, moment.to.map(|time| time.0)));
     call.ok(&view::contents(Some(&call.state), &stored))
 }
 
@@ -223,12 +232,12 @@ pub(crate) async fn host_vault(
     call.may(Action::TreatyManage, Scope::City)?;
     let (city, _) = partner(&call, &city)?;
     let before = call.state.residency.hosted_vaults.get(&city).copied();
-    let present = before.map(|it| it.node).filter(|node| call.state.nodes.contains_key(node));
+    let present = before.map(|vault| vault.node).filter(|node| call.state.nodes.contains_key(node));
     let node = body.node.as_deref().map(|text| super::node::find(&call, text)).transpose()?;
     let change = VaultChange::Host {
         node: node.or(present).unwrap_or(call.cluster().node()),
         quota_bytes: body.quota_bytes,
-        keep_s_max: body.max_keep_s.or(before.map(|it| it.keep_s_max)).unwrap_or(KEEP_S_MAX),
+        keep_s_max: body.max_keep_s.or(before.map(|vault| vault.keep_s_max)).unwrap_or(KEEP_S_MAX),
     };
     call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
     let vault = call.made(call.state.residency.hosted_vaults.get(&city))?;
@@ -256,7 +265,7 @@ pub(crate) async fn list_hosted_backups(
     Params(moment): Params<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
-    let to = moment.to.map(|it| it.0);
+    let to = moment.to.map(|time| time.0);
     let mut stored = listing(ask_host(&call, &city, VaultRequest::List { to }).await?)?;
     if let Some(export) = Export::find(&call, &city, to).await? {
         let keep_s = call.made(call.state.residency.hosted_vaults.get(&hosted(&call, &city)?.0))?.keep_s_max;
@@ -279,11 +288,11 @@ pub(crate) async fn export_hosted_state(
     Params(moment): Params<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
-    let to = moment.to.map(|it| it.0);
+    let to = moment.to.map(|time| time.0);
     let stored = listing(ask_host(&call, &city, VaultRequest::List { to }).await?)?;
-    let state = stored.newest.iter().find(|it| it.record.object == STATE);
+    let state = stored.newest.iter().find(|stored| stored.record.object == STATE);
     if let Some(export) = Export::find(&call, &city, to).await?
-        && state.is_none_or(|it| it.stored_at.since_ms(export.stored_at) <= TARGET_BEHIND_MS_MAX)
+        && state.is_none_or(|stored| stored.stored_at.since_ms(export.stored_at) <= TARGET_BEHIND_MS_MAX)
     {
         return Ok(call.bytes(export.length(), export.into_stream()));
     }

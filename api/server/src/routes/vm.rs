@@ -77,9 +77,9 @@ pub(crate) async fn create(
     // A city at the first format level has no networks or volumes, so a VM that requests nothing special is
     // created without them.
     if call.state.level < Level::RESOURCES {
-        command
-            .attachments
-            .take_if(|it| it.network == VmNetwork::default() && !matches!(it.disk, VmDisk::Existing(_)));
+        command.attachments.take_if(|attachments| {
+            attachments.network == VmNetwork::default() && !matches!(attachments.disk, VmDisk::Existing(_))
+        });
     }
     call.protect_new(query);
     let command = Command::CreateVm(Box::new(command));

@@ -102,9 +102,10 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
 async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Call, Problem> {
     let _place = upload_place(&call, Some(project).into())?;
     let images: Vec<ImageId> = {
-        let named = import.volumes.iter().map(|it| &it.order.image).chain([&import.vm.hardware.cdrom]);
+        let named =
+            import.volumes.iter().map(|volume| &volume.order.image).chain([&import.vm.hardware.cdrom]);
         let found = named.flatten().filter_map(|text| call.state.find_image(project, text));
-        found.filter(|it| !it.is_in_replicas()).map(|it| it.id).collect()
+        found.filter(|image| !image.is_in_replicas()).map(|image| image.id).collect()
     };
     for image in images {
         files::await_replica(&call, image).await;
@@ -134,11 +135,12 @@ fn plan_clone(
     );
     invalid.finish()?;
     let volumes = || call.state.volumes_of(vm);
-    body.disks = volumes().map(|(_, it)| v1::ImportedDisk { size_mib: it.size_mib, image: None }).collect();
+    body.disks =
+        volumes().map(|(_, volume)| v1::ImportedDisk { size_mib: volume.size_mib, image: None }).collect();
     let name = format!("clone-{:08x}", call.made_id().as_u128() & 0xffff_ffff);
     let name = Name::new(name).expect("letters, digits and a hyphen");
     let snapshot = SnapshotVm { vm, project, name, backup: None };
-    Ok(Some(CloneSource { snapshot, volumes: volumes().map(|(it, _)| it.id).collect() }))
+    Ok(Some(CloneSource { snapshot, volumes: volumes().map(|(resource, _)| resource.id).collect() }))
 }
 
 /// Plans the volumes, the boot disk first. Also sets the VM's firmware, if only its image specifies one.
@@ -160,7 +162,7 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
         invalid.take("disks", image.ok_or_else(|| Unusable::missing("image", text)))
     };
     let images: Vec<Option<&Image>> =
-        disks.iter().map(|it| it.image.as_deref().and_then(&mut find)).collect();
+        disks.iter().map(|disk| disk.image.as_deref().and_then(&mut find)).collect();
     invalid.finish()?;
     if let Some(image) = valid(images.first()).filter(|_| vm.hardware.secure_boot != Some(true)) {
         vm.hardware.firmware.get_or_insert(view::image(&call.state, image).firmware);
@@ -175,13 +177,13 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
                 ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)
             }
         };
-        let least_mib = image.map_or(1, |it| it.content.virtual_size_bytes.div_ceil(1 << 20));
+        let least_mib = image.map_or(1, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let order = v1::VolumeCreate {
             id: Some(id.to_string()),
             name: if at == 0 { vm.name.clone() } else { format!("{}-disk{}", vm.name, at + 1) },
             project: Some(project.to_string()),
             size_mib: Some(disk.size_mib.max(least_mib)),
-            image: image.map(|it| it.id.to_string()),
+            image: image.map(|image| image.id.to_string()),
             replicas: vm.disk_replicas,
             ..v1::VolumeCreate::default()
         };
@@ -192,13 +194,15 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
 
 /// Validates the VM by a dry run, with one blank disk as large as all volumes that are still to be created.
 fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolume]) -> Result<(), Problem> {
-    let new = || volumes.iter().filter(|it| !call.state.resources.contains_key(&it.key));
-    let disk_mib = new().filter_map(|it| it.order.size_mib).fold(0, u64::saturating_add).max(1);
+    let new = || volumes.iter().filter(|volume| !call.state.resources.contains_key(&volume.key));
+    let disk_mib = new().filter_map(|volume| volume.order.size_mib).fold(0, u64::saturating_add).max(1);
     let blank = v1::VmCreate { power: v1::Power::Stopped, disk_mib: Some(disk_mib), ..vm.clone() };
     let mut trial = call.step();
     let command = creation(&mut trial, blank)?;
     trial.try_out(Command::CreateVm(Box::new(command)))?;
-    match new().find(|it| call.state.find_resource(Kind::Volume, Some(project), &it.order.name).is_some()) {
+    match new()
+        .find(|volume| call.state.find_resource(Kind::Volume, Some(project), &volume.order.name).is_some())
+    {
         None => Ok(()),
         Some(NewVolume { order: v1::VolumeCreate { name, .. }, .. }) => {
             let taken = Rejection::NameTaken { kind: Kind::Volume.word().into(), name: name.clone() };

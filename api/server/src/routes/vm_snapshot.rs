@@ -89,7 +89,8 @@ pub(crate) async fn create_vm_snapshot(
     match call.repeated().filter(|_| call.state.operations.get(id).is_none()) {
         Some(answer) => answer?,
         None => {
-            let backup = body.backup.map(|it| backup::resolve(&call, &it, Some(&project.to_string())));
+            let backup =
+                body.backup.map(|backup| backup::resolve(&call, &backup, Some(&project.to_string())));
             let work =
                 Work::SnapshotVm(SnapshotVm { vm, project, name: name.clone(), backup: backup.transpose()? });
             if let Some(accepted) = operations::perform(&mut call, id, work, prefer).await? {

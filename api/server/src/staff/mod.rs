@@ -95,14 +95,14 @@ impl StaffLogins {
                     .map(Reply::Redirect);
             }
             Request::Sign { login, audience, lifetime_s } => {
-                let end =
-                    lifetime_s.map_or(login.expires_at, |it| cluster.now().plus_ms(u64::from(it) * 1000));
+                let end = lifetime_s
+                    .map_or(login.expires_at, |seconds| cluster.now().plus_ms(u64::from(seconds) * 1000));
                 let claims = Claims { signer: cluster.node(), expires_at: end.min(login.expires_at), login };
                 return Ok(Reply::Pass(claims.sign(&audience, |message| cluster.sign(message))));
             }
             Request::Verify { pass, audience } => {
                 let login = pass::verify(&pass, &audience, cluster.now(), |node| {
-                    state.nodes.get(&node).map(|it| it.public_key.0)
+                    state.nodes.get(&node).map(|node| node.public_key.0)
                 });
                 return self.recheck(&state, login.ok_or(Refusal::Denied)?).await.map(Reply::Login);
             }

@@ -123,7 +123,8 @@ impl Sessions {
     /// Ends the upload that has been without a client for the longest time.
     pub(super) fn evict(&self) {
         let mut all = self.all();
-        let idle = all.iter().filter_map(|(key, it)| Some((it.status.borrow().interrupted_at?, *key)));
+        let idle =
+            all.iter().filter_map(|(key, upload)| Some((upload.status.borrow().interrupted_at?, *key)));
         if let Some((_, key)) = idle.min() {
             all.remove(&key);
         }
@@ -190,7 +191,7 @@ impl Relay {
                 part = later.recv() => Some(part?),
                 _ = self.forward(), if self.part.is_some() => self.output.as_ref().map(|_| None)?,
             };
-            self.status.send_modify(|it| it.interrupted_at = self.part.is_none().then(Instant::now));
+            self.status.send_modify(|status| status.interrupted_at = self.part.is_none().then(Instant::now));
         };
         let Part { body, reply, .. } = self.part?;
         // Drop the body before replying, because the listener drains an unread body only if it was dropped before the response.
@@ -211,7 +212,7 @@ impl Relay {
             part.offset += bytes.len() as u64;
             if known < bytes.len() {
                 slot.send(bytes.slice(known..));
-                self.status.send_modify(|it| it.upload.received_bytes = part.offset);
+                self.status.send_modify(|status| status.upload.received_bytes = part.offset);
             }
             self.output.take_if(|_| part.offset >= total_bytes);
         }

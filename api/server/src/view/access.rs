@@ -40,7 +40,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         out.add("join_waiting", message, remedy).about(token.id);
     }
     let subnets = state.each::<Subnet>();
-    let overlapping = subnets.filter_map(|(it, subnet)| Some((it, subnet, state.subnet_conflict(subnet)?)));
+    let overlapping =
+        subnets.filter_map(|(resource, subnet)| Some((resource, subnet, state.subnet_conflict(subnet)?)));
     for (resource, subnet, conflict) in overlapping.take(WARNINGS_EACH) {
         let name = names.of(&resource.name, resource.id);
         let message = format!(

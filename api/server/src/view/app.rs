@@ -50,10 +50,10 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     let routes =
         if program.health.kind == HealthKind::Process { Vec::new() } else { state.routes_of(&spec.site) };
     let (phase, message) = standing(state, record);
-    let mounts = template.mounts.iter().map(|it| v1::AppMount {
-        path: it.path.clone(),
-        share: reference(state, Kind::Volume, it.share).name,
-        directory: it.directory.clone(),
+    let mounts = template.mounts.iter().map(|mount| v1::AppMount {
+        path: mount.path.clone(),
+        share: reference(state, Kind::Volume, mount.share).name,
+        directory: mount.directory.clone(),
     });
     let groups = spec.groups.iter().flatten().map(|id| reference(state, Kind::SecurityGroup, *id));
     let befores = std::iter::once(None).chain(status.releases.values().map(Some));
@@ -61,7 +61,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         .releases
         .iter()
         .zip(befores)
-        .map(|((number, it), before)| release(state, record, *number, it, before));
+        .map(|((number, stored), before)| release(state, record, *number, stored, before));
     let path =
         |own: &str| if own.len() > program.prefix.len() { own.to_owned() } else { program.prefix.clone() };
     v1::App {
@@ -82,7 +82,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         warnings: warnings(state, record),
         package: template.package.to_string(),
         origin: template.origin.as_deref().map(origin),
-        published_release: spec.publication.as_ref().map(|it| it.release),
+        published_release: spec.publication.as_ref().map(|publication| publication.release),
         program: program.into(),
         serving: program.serving.clone().map(Into::into),
         stated: program.stated.clone(),
@@ -94,7 +94,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         min_instances: spec.scale.min,
         max_instances: spec.scale.max,
         wanted_instances: if spec.power == Power::Running { status.wanted } else { 0 },
-        instances: status.instances.iter().map(|(epoch, it)| instance(state, *epoch, it)).collect(),
+        instances: status.instances.iter().map(|(epoch, placed)| instance(state, *epoch, placed)).collect(),
         services: super::app_services(record, &[]),
         databases: bound_databases(state, record),
         logins: super::app_logins::logins(state, record),
@@ -102,13 +102,17 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         persistent_share: template
             .persistence
             .as_ref()
-            .map(|it| reference(state, Kind::Volume, it.share).name),
-        inherited_directories: template.persistence.iter().flat_map(|it| it.inherited.clone()).collect(),
+            .map(|persistence| reference(state, Kind::Volume, persistence.share).name),
+        inherited_directories: template
+            .persistence
+            .iter()
+            .flat_map(|persistence| persistence.inherited.clone())
+            .collect(),
         network: spec.network.map(|network| reference(state, Kind::Network, network)),
         security_groups: groups.collect(),
         cron: spec.cron.iter().map(|(name, job)| (name.to_string(), cron_job(job))).collect(),
         releases: releases.collect(),
-        tasks: status.tasks.iter().map(|(number, it)| task(*number, it)).collect(),
+        tasks: status.tasks.iter().map(|(number, record)| task(*number, record)).collect(),
     }
 }
 
@@ -149,9 +153,9 @@ fn cron_job(job: &scp_model::app::CronJob) -> v1::CronJob {
     v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() }
 }
 
-fn origin(it: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {
-    let (city, name) = (it.city.to_string(), it.name.to_string());
-    v1::AppOrigin { city, name, release: it.release, document: it.document.clone() }
+fn origin(origin: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {
+    let (city, name) = (origin.city.to_string(), origin.name.to_string());
+    v1::AppOrigin { city, name, release: origin.release, document: origin.document.clone() }
 }
 
 fn is_up(state: &State, instance: &Instance) -> bool {
@@ -161,7 +165,7 @@ fn is_up(state: &State, instance: &Instance) -> bool {
 /// How many instances of the live release are healthy, on nodes that are up.
 pub(super) fn healthy(state: &State, app: AppRecord<'_>) -> usize {
     let live = app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
-    live.filter(|(_, it)| it.is_healthy() && is_up(state, it)).count()
+    live.filter(|(_, instance)| instance.is_healthy() && is_up(state, instance)).count()
 }
 
 /// The application's phase, and the reason for it.
@@ -173,8 +177,9 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
         }
         _ => None,
     });
-    let trouble = unhealthy(app)
-        .or_else(|| status.failures.as_ref().map(|it| format!("an instance did not start: {}", it.why)));
+    let trouble = unhealthy(app).or_else(|| {
+        status.failures.as_ref().map(|failures| format!("an instance did not start: {}", failures.why))
+    });
     match (app.spec.power, status.next.zip(status.newest())) {
         (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
             (v1::AppPhase::Stopping, None)
@@ -196,7 +201,7 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
 
 /// Returns the reason if one of the application's services is failing while the application as a whole still serves requests.
 pub(super) fn degraded(app: AppRecord<'_>) -> Option<String> {
-    app.status.web_of(app.status.live?).find_map(|(_, it)| match &it.run {
+    app.status.web_of(app.status.live?).find_map(|(_, instance)| match &instance.run {
         InstanceRun::Degraded(why) => Some(why.clone()),
         _ => None,
     })
@@ -209,8 +214,8 @@ pub(crate) fn why_unavailable(state: &State, app: AppRecord<'_>) -> Option<Strin
 
 /// Why an instance is unhealthy, if one is.
 pub(super) fn unhealthy(app: AppRecord<'_>) -> Option<String> {
-    app.status.instances.values().find_map(|it| match &it.run {
-        InstanceRun::Unhealthy(why) => Some(format!("{} is unhealthy: {why}", it.job.label())),
+    app.status.instances.values().find_map(|instance| match &instance.run {
+        InstanceRun::Unhealthy(why) => Some(format!("{} is unhealthy: {why}", instance.job.label())),
         _ => None,
     })
 }
@@ -275,7 +280,9 @@ fn release(
     release: &Release,
     before: Option<&Release>,
 ) -> v1::AppRelease {
-    let mode = |it: &Template| it.persistence.as_ref().map(|it| (it.share, it.access));
+    let mode = |template: &Template| {
+        template.persistence.as_ref().map(|persistence| (persistence.share, persistence.access))
+    };
     let changes = |a: &Template, b: &Template| {
         let parts = [
             ("package", a.package != b.package),
@@ -349,12 +356,12 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         address: settings.address.map(|(_, address)| address.to_string()),
         address_on: settings.address.and(state.apps.router_node).map(|node| node_reference(state, node)),
         router_addresses: router_addresses(state),
-        outbound_proxy: settings.outbound_proxy.clone().map(|it| v1::OutboundProxy {
-            url: it.url,
-            has_login: it.login.is_some(),
-            has_ca: it.authority.is_some(),
-            exceptions: it.exceptions,
-            build_domains: it.build_domains,
+        outbound_proxy: settings.outbound_proxy.clone().map(|proxy| v1::OutboundProxy {
+            url: proxy.url,
+            has_login: proxy.login.is_some(),
+            has_ca: proxy.authority.is_some(),
+            exceptions: proxy.exceptions,
+            build_domains: proxy.build_domains,
         }),
         mail_rewrite_from: settings.mail.as_ref().is_some_and(|mail| mail.rewrites_from),
         mail_oauth_client: settings
@@ -364,11 +371,11 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         mail_relay: settings.mail.as_ref().map(|mail| LoginUrl::read(&mail.url).masked_password()),
         mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
         acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
-        acme_eab_id: acme.and_then(|it| Some(it.external_account.as_ref()?.id.clone())),
-        acme_dns_server: acme.and_then(|it| it.dns.as_ref()).map(super::certificates::dns_server),
+        acme_eab_id: acme.and_then(|acme| Some(acme.external_account.as_ref()?.id.clone())),
+        acme_dns_server: acme.and_then(|acme| acme.dns.as_ref()).map(super::certificates::dns_server),
         acme_names: acme
             .into_iter()
-            .flat_map(|it| &it.names)
+            .flat_map(|acme| &acme.names)
             .map(|(name, id)| (name.clone(), super::project_reference(state, *id)))
             .collect(),
         acme_wildcard: super::certificates::wildcard_order(settings),

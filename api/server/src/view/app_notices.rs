@@ -117,8 +117,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
     let settings = state.app_settings();
     let (host, order) =
-        (format!("*.{}", settings.domain), settings.acme.as_ref().and_then(|it| it.wildcard.as_ref()));
-    if let Some((_, why)) = order.and_then(|it| it.failure.as_ref()) {
+        (format!("*.{}", settings.domain), settings.acme.as_ref().and_then(|acme| acme.wildcard.as_ref()));
+    if let Some((_, why)) = order.and_then(|order| order.failure.as_ref()) {
         let message = scp_model::message::wildcard_not_issued(&host, why);
         out.add_coded(
             "route_certificate",
@@ -151,7 +151,7 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnin
 /// because they may last only days, and are renewed in time.
 fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &str) -> Option<String> {
     let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
-    let end = issued.map(|it| it.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;
+    let end = issued.map(|issued| issued.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;
     let verb = if end <= now { "expired" } else { "expires" };
     Some(format!("the certificate of {host} {verb} at {}", v1::Time::from(end)))
 }

@@ -60,16 +60,20 @@ fn warn_of_exceptions(
     shows: impl Fn(Option<ProjectId>) -> bool,
     out: &mut Warnings,
 ) {
-    let listed =
-        state.tenancy.approvals.iter().rev().filter(|(_, it)| it.is_listed(now) && shows(it.need.project));
+    let listed = state
+        .tenancy
+        .approvals
+        .iter()
+        .rev()
+        .filter(|(_, approval)| approval.is_listed(now) && shows(approval.need.project));
     let exceptions = listed
-        .filter(|(_, it)| it.agreed.len() < AGREEMENTS)
-        .filter_map(|(number, it)| Some((number, it, it.valid_from?)));
-    for (number, it, from) in exceptions.take(WARNINGS_EACH) {
-        let (who, what, from) = (requester(state, it), &it.need.english(), v1::Time(from));
-        let (code, message, remedy) = match it.is_emergency {
+        .filter(|(_, approval)| approval.agreed.len() < AGREEMENTS)
+        .filter_map(|(number, approval)| Some((number, approval, approval.valid_from?)));
+    for (number, approval, from) in exceptions.take(WARNINGS_EACH) {
+        let (who, what, from) = (requester(state, approval), &approval.need.english(), v1::Time(from));
+        let (code, message, remedy) = match approval.is_emergency {
             true => {
-                let (until, reason) = (v1::Time(it.expires_at), names.words(&it.reason));
+                let (until, reason) = (v1::Time(approval.expires_at), names.words(&approval.reason));
                 let message =
                     format!("emergency access: {who} may {what} from {from} until {until}: {reason}");
                 ("emergency_access", message, "An approver reviews the audit log, and then closes it")
@@ -81,7 +85,7 @@ fn warn_of_exceptions(
         };
         out.add(code, message, format!("{remedy}: scpctl approval close {number}"))
             .about(number)
-            .since(Some(it.requested_at));
+            .since(Some(approval.requested_at));
     }
 }
 

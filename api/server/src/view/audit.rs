@@ -350,11 +350,11 @@ pub(crate) fn audit_check(
         ..audit::AuditCheck::default()
     });
     let audit::AuditCheck { files, entries, from, to, changed, missing, trouble } = checked;
-    let fault = |it: audit::AuditFault| v1::AuditFault {
-        entry: it.entry,
-        after: it.after,
-        file: it.file,
-        why: it.why,
+    let fault = |fault: audit::AuditFault| v1::AuditFault {
+        entry: fault.entry,
+        after: fault.after,
+        file: fault.file,
+        why: fault.why,
     };
     v1::AuditCheck {
         node,
@@ -383,7 +383,7 @@ pub(crate) fn countersignatures(state: &State) -> Vec<v1::AuditCountersignature>
         signed_at: witness.signed_at.into(),
         ours: witness.ours.map(shown),
         theirs: shown(witness.theirs),
-        conflict: witness.conflict.map(|it| conflict(treaty.name.as_str(), it)),
+        conflict: witness.conflict.map(|found| conflict(treaty.name.as_str(), found)),
         document: witness.document.clone(),
     });
     all.collect()

@@ -36,7 +36,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::CreateApiToken(it), _) => api_token(state, it),
         (Command::ChangeResource(it), Some(AuditPrevious::Spec(before))) => {
             // Unwrap the spec, which is serialised as a JSON object whose only key is its kind.
-            let inner = |spec: Value| spec.as_object().and_then(|it| it.values().next().cloned());
+            let inner = |spec: Value| spec.as_object().and_then(|object| object.values().next().cloned());
             compared(&inner(json(before)).unwrap_or_default(), &inner(json(&it.spec)).unwrap_or_default())
         }
         (Command::CreateResource(it), _) => match &it.spec {
@@ -65,8 +65,8 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
         (Command::ChangeTarget(it), _) => super::backup_targets::changes(it),
         (Command::ChangeVault(it), _) => {
-            let details = json(&it.change).as_object().and_then(|it| it.values().next().cloned());
-            let details = details.map(|it| compared(&Value::Null, &it)).unwrap_or_default();
+            let details = json(&it.change).as_object().and_then(|object| object.values().next().cloned());
+            let details = details.map(|details| compared(&Value::Null, &details)).unwrap_or_default();
             std::iter::once(format!("city = {}", it.city)).chain(details).collect()
         }
         (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
@@ -74,17 +74,18 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]
         }
         (Command::ChangeEgress(it), _) => {
-            let allowed = it.allow.iter().map(|it| format!("allow {}", json(it)));
-            allowed.chain(it.revoke.iter().map(|it| format!("revoke {}", json(it)))).collect()
+            let allowed = it.allow.iter().map(|allowance| format!("allow {}", json(allowance)));
+            allowed.chain(it.revoke.iter().map(|allowance| format!("revoke {}", json(allowance)))).collect()
         }
         (Command::ChangeVm(it), _) => {
             let name = it.name.iter().map(|name| format!("name = {name}"));
             name.chain(it.size.iter().map(|size| format!("flavor = {}", size.flavor))).collect()
         }
         (Command::ChangeImage(it), _) => {
-            let is_setting =
-                |it: &&ImageChange| !matches!(it, ImageChange::Source(_) | ImageChange::Progress { .. });
-            it.changes.iter().filter(is_setting).filter_map(|it| shown(&json(it))).collect()
+            let is_setting = |change: &&ImageChange| {
+                !matches!(change, ImageChange::Source(_) | ImageChange::Progress { .. })
+            };
+            it.changes.iter().filter(is_setting).filter_map(|change| shown(&json(change))).collect()
         }
         (Command::CountersignAudit(it), _) => {
             let theirs = it.witness.theirs;
@@ -102,7 +103,7 @@ fn approval(state: &State, command: &Command) -> Vec<String> {
             vec![format!("approvers = {}", listed(users, ", "))]
         }
         Command::RequestApproval(it) => {
-            [it.need.english(), it.reason.clone()].into_iter().filter(|it| !it.is_empty()).collect()
+            [it.need.english(), it.reason.clone()].into_iter().filter(|text| !text.is_empty()).collect()
         }
         Command::DecideApproval(it) => vec![format!("request {}", it.number)],
         Command::OpenEmergencyAccess(it) => vec![format!("{} s", it.duration_s), it.reason.clone()],
@@ -119,7 +120,7 @@ fn shortened(mut all: Vec<String>) -> Vec<String> {
 }
 
 fn amended(state: &State, amend: &Amend, previous: Option<&AuditPrevious>) -> Vec<String> {
-    let mut all = amend.command.as_ref().map(|it| changes(state, it, previous)).unwrap_or_default();
+    let mut all = amend.command.as_ref().map(|command| changes(state, command, previous)).unwrap_or_default();
     all.extend(amend.labels.iter().map(|(key, value)| match value {
         Some(value) => format!("label {key} = {value}"),
         None => format!("remove label {key}"),
@@ -157,7 +158,8 @@ fn grant(state: &State, project: ProjectId, role: Option<ProjectRole>) -> String
 }
 
 fn api_token(state: &State, token: &CreateApiToken) -> Vec<String> {
-    let owner = state.tenancy.users.get(&token.user).map_or(token.user.to_string(), |it| it.name.to_string());
+    let owner =
+        state.tenancy.users.get(&token.user).map_or(token.user.to_string(), |user| user.name.to_string());
     let parts = [
         Some(format!("user = {owner}")),
         token.limits.project.map(|project| format!("project = {}", project_reference(state, project).name)),
@@ -206,13 +208,16 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
     if let Some((before, after)) = items(before).zip(items(after)) {
         let item = |value: &Value| shown(value).unwrap_or_else(|| "an item".into());
         all.extend(
-            after.iter().filter(|it| !before.contains(it)).map(|it| format!("add {} to {path}", item(it))),
+            after
+                .iter()
+                .filter(|element| !before.contains(element))
+                .map(|element| format!("add {} to {path}", item(element))),
         );
         all.extend(
             before
                 .iter()
-                .filter(|it| !after.contains(it))
-                .map(|it| format!("remove {} from {path}", item(it))),
+                .filter(|element| !after.contains(element))
+                .map(|element| format!("remove {} from {path}", item(element))),
         );
         return;
     }

@@ -31,14 +31,16 @@ pub(crate) fn services(
 ) -> Vec<v1::ServiceBackups> {
     let histories = state.backup_histories(project);
     let mut present = state.backup_services(project);
-    present.retain(|it| wanted.is_none_or(|text| it.name.as_str() == text || it.subject.id() == text));
+    present.retain(|object| {
+        wanted.is_none_or(|text| object.name.as_str() == text || object.subject.id() == text)
+    });
     let mut objects: BTreeMap<Subject, SavedObject> =
-        present.into_iter().map(|it| (it.subject, it)).collect();
+        present.into_iter().map(|service| (service.subject, service)).collect();
     for history in &histories {
         for object in history.objects() {
             let (subject, current) = (object.subject, state.saved_object(object.subject));
             let is_disk = object.kind == SavedKind::Volume
-                && history.entries(subject).iter().all(|it| it.backup.item.subject != subject);
+                && history.entries(subject).iter().all(|entry| entry.backup.item.subject != subject);
             if wanted.map_or(current.is_none() && !is_disk, |text| history.is_named(subject, text)) {
                 objects.insert(subject, current.unwrap_or_else(|| object.clone()));
             }
@@ -46,16 +48,17 @@ pub(crate) fn services(
     }
     let owner = v1::Reference { id: project.to_string(), name: name.to_string() };
     let listed = objects.into_values().map(|object| {
-        let points = histories.iter().filter(|_| wanted.is_some()).flat_map(|it| it.points(object.subject));
-        let mut restore_points: Vec<_> = points.map(|it| point(&it)).collect();
-        restore_points.sort_by_key(|it| Reverse(it.at));
+        let points =
+            histories.iter().filter(|_| wanted.is_some()).flat_map(|history| history.points(object.subject));
+        let mut restore_points: Vec<_> = points.map(|stored| point(&stored)).collect();
+        restore_points.sort_by_key(|point| Reverse(point.at));
         v1::ServiceBackups { restore_points, ..service(state, &histories, &object, &owner) }
     });
     listed.collect()
 }
 
 fn statuses<'a>(histories: &[BackupHistory<'a>], subject: Subject) -> Vec<&'a SavedStatus> {
-    histories.iter().filter_map(|it| it.repository.objects.get(&subject)).collect()
+    histories.iter().filter_map(|history| history.repository.objects.get(&subject)).collect()
 }
 
 fn service(
@@ -66,9 +69,10 @@ fn service(
 ) -> v1::ServiceBackups {
     let (subject, own) = (object.subject, statuses(histories, object.subject));
     let items = state.backup_item_of(subject).into_iter().chain(object.uses.iter().copied());
-    let failure = items.flat_map(|it| statuses(histories, it)).find_map(|it| it.failure.as_ref());
-    let proof = own.iter().filter_map(|it| it.proof).max_by_key(|it| it.at);
-    let last = histories.iter().filter_map(|it| it.point(subject, None)).max_by_key(|it| it.at);
+    let failure = items.flat_map(|item| statuses(histories, item)).find_map(|status| status.failure.as_ref());
+    let proof = own.iter().filter_map(|status| status.proof).max_by_key(|proof| proof.at);
+    let last =
+        histories.iter().filter_map(|history| history.point(subject, None)).max_by_key(|history| history.at);
     v1::ServiceBackups {
         kind: object.kind.word().into(),
         id: subject.id(),
@@ -77,10 +81,10 @@ fn service(
         deleted: state.saved_object(subject).is_none(),
         in_trash: state.trashed(subject).is_some(),
         last_backup: last.as_ref().map(point),
-        failure: failure.map(|it| it.why.clone()),
-        proven_at: proof.map(|it| it.at.into()),
-        proof_duration_ms: proof.map(|it| it.duration_ms),
-        proof_failure: own.iter().find_map(|it| Some(it.proof_failure.as_ref()?.why.clone())),
+        failure: failure.map(|failure| failure.why.clone()),
+        proven_at: proof.map(|proof| proof.at.into()),
+        proof_duration_ms: proof.map(|proof| proof.duration_ms),
+        proof_failure: own.iter().find_map(|status| Some(status.proof_failure.as_ref()?.why.clone())),
         restore_points: Vec::new(),
     }
 }
@@ -89,12 +93,12 @@ fn point(point: &RestorePoint<'_>) -> v1::RestorePoint {
     let entries = || point.used.iter().copied().chain([point.entry]);
     v1::RestorePoint {
         at: point.at.into(),
-        from: point.entry.backup.chain.as_ref().map(|it| it.from.into()),
+        from: point.entry.backup.chain.as_ref().map(|chain| chain.from.into()),
         target: point.repository.target.to_string(),
         snapshot: point.entry.snapshot.to_string(),
-        size_bytes: entries().map(|it| it.backup.size_bytes).sum(),
-        data_bytes: entries().map(|it| it.backup.data_bytes).sum(),
-        added_bytes: entries().map(|it| it.added_bytes).sum(),
+        size_bytes: entries().map(|entry| entry.backup.size_bytes).sum(),
+        data_bytes: entries().map(|entry| entry.backup.data_bytes).sum(),
+        added_bytes: entries().map(|entry| entry.added_bytes).sum(),
         consistency: point.entry.backup.consistency.map(consistency),
     }
 }

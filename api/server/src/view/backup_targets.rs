@@ -30,7 +30,7 @@ const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
     match (subject, state.saved_object(subject)) {
         (Subject::City, _) => "the city's state".into(),
-        (_, Some(it)) => format!("{} {}", it.kind.word(), names.of(&it.name, subject.id())),
+        (_, Some(object)) => format!("{} {}", object.kind.word(), names.of(&object.name, subject.id())),
         (_, None) => subject.to_string(),
     }
 }
@@ -57,11 +57,11 @@ pub(crate) fn target(
     view.warn(&mut warnings);
     let (protection, caveat) = protection(&target.access.protection);
     let servers = state.nodes_up().filter_map(|node| {
-        let error = target.reach.get(&node.id)?.fault.as_ref().map(|it| it.why.clone());
+        let error = target.reach.get(&node.id)?.fault.as_ref().map(|fault| fault.why.clone());
         Some(v1::BackupTargetServer { node: node_reference(state, node.id), error })
     });
     let left_out = state.left_out_of_target(name, now).into_iter();
-    let city = state.backup_history(&view.city()).and_then(|it| it.point(Subject::City, None));
+    let city = state.backup_history(&view.city()).and_then(|history| history.point(Subject::City, None));
     let (deleting, removal_losses) = view.removal();
     v1::BackupTarget {
         name: name.to_string(),
@@ -75,21 +75,21 @@ pub(crate) fn target(
         },
         protection,
         caveat,
-        country: settings.country.map(|it| it.to_string()),
+        country: settings.country.map(|country| country.to_string()),
         classes: settings.classes.iter().map(ToString::to_string).collect(),
         every_s: settings.every_s,
         next_run_at: settings.scheduled_turn(now).plus_ms(settings.every_ms()).into(),
         keep: settings.retention.to_string(),
         paused: settings.is_paused,
-        hold: view.hold().map(|it| it.english()),
+        hold: view.hold().map(|hold| hold.english()),
         servers: servers.collect(),
         left_out: left_out
             .map(|(id, why)| v1::LeftOutProject { project: project_reference(state, id), why: why.english() })
             .collect(),
         saves_audit_log: state.audit_withheld_through(name, now) == 0,
         run: view.run(),
-        city_saved_at: city.map(|it| it.at.into()),
-        warnings: warnings.list.into_iter().map(|it| it.message).collect(),
+        city_saved_at: city.map(|city| city.at.into()),
+        warnings: warnings.list.into_iter().map(|warning| warning.message).collect(),
         deleting,
         removal_losses,
     }
@@ -162,11 +162,11 @@ impl TargetView<'_> {
     fn is_damage_superseded(&self, key: &RepositoryKey) -> bool {
         let Some(history) = self.state.backup_history(key) else { return false };
         let (repository, status) = (history.repository, &history.repository.status);
-        let mut newest = self.items.iter().filter_map(|it| history.entries(it.item).last());
+        let mut newest = self.items.iter().filter_map(|standing| history.entries(standing.item).last());
         !status.broken.is_empty()
             && !self.state.has_new_damage(key)
             && !status.failures.contains_key(&RepositoryTask::Check)
-            && newest.all(|it| !repository.is_broken(&it.snapshot))
+            && newest.all(|entry| !repository.is_broken(&entry.snapshot))
     }
 
     /// Describes a repository's damage or failed indexing, either of which makes a backup run incomplete even
@@ -186,27 +186,32 @@ impl TargetView<'_> {
     }
 
     fn run(&self) -> v1::BackupTargetRun {
-        let count =
-            |counts: fn(&ItemStanding) -> bool| self.items.iter().filter(|it| counts(it)).count() as u64;
-        let failures = self.items.iter().filter_map(|it| {
-            Some(format!("{}: {}", self.title(it.item), self.names.words(&it.status.failure.as_ref()?.why)))
+        let count = |counts: fn(&ItemStanding) -> bool| {
+            self.items.iter().filter(|standing| counts(standing)).count() as u64
+        };
+        let failures = self.items.iter().filter_map(|standing| {
+            Some(format!(
+                "{}: {}",
+                self.title(standing.item),
+                self.names.words(&standing.status.failure.as_ref()?.why)
+            ))
         });
         let skipped = self.state.skipped_by_backups(self.name, self.now);
         let mut keys = self.state.repositories_of(self.name);
         let faults: Vec<String> = keys.iter().filter_map(|key| self.fault_of(key)).collect();
         // Once all requested backups are done, count each repository that still has to be indexed or repaired
         // as one pending item.
-        let requested = count(|it| it.is_requested);
+        let requested = count(|standing| standing.is_requested);
         keys.retain(|key| requested == 0 && self.state.awaits_maintenance(key, self.now));
         let unreached = keys.iter().filter(|key| self.state.backup_worker(key, self.now).is_none()).count();
         v1::BackupTargetRun {
             items: self.items.len() as u64,
-            pending: count(|it| it.is_pending).max(keys.len() as u64),
+            pending: count(|standing| standing.is_pending).max(keys.len() as u64),
             requested: requested + keys.len() as u64,
-            blocked: count(|it| it.is_requested && !it.has_worker) + unreached as u64,
-            failed: count(|it| it.status.failure.is_some()) + faults.len() as u64,
+            blocked: count(|standing| standing.is_requested && !standing.has_worker) + unreached as u64,
+            failed: count(|standing| standing.status.failure.is_some()) + faults.len() as u64,
             failures: failures.chain(faults).take(FAILURES_MAX).collect(),
-            skipped: skipped.into_iter().map(|it| self.title(it)).collect(),
+            skipped: skipped.into_iter().map(|subject| self.title(subject)).collect(),
             progress: Vec::new(),
         }
     }
@@ -225,23 +230,26 @@ impl TargetView<'_> {
                 .about(name);
         }
         // Each item has its own warning, because an alert is sent once per warning.
-        let about = |it: &ItemStanding| format!("{name}:{}", it.item.id());
-        let failed = self.items.iter().filter_map(|it| Some((it, it.status.failure.as_ref()?)));
-        for (it, failure) in failed.take(WARNINGS_EACH) {
-            let message = message::backup_failed(self.title(it.item), name, self.names.words(&failure.why));
-            out.add_coded("backup_failed", &message, &again).about(about(it));
+        let about = |standing: &ItemStanding| format!("{name}:{}", standing.item.id());
+        let failed =
+            self.items.iter().filter_map(|standing| Some((standing, standing.status.failure.as_ref()?)));
+        for (standing, failure) in failed.take(WARNINGS_EACH) {
+            let message =
+                message::backup_failed(self.title(standing.item), name, self.names.words(&failure.why));
+            out.add_coded("backup_failed", &message, &again).about(about(standing));
         }
-        let overdue = self.items.iter().filter(|it| it.is_overdue && it.status.failure.is_none());
-        for it in overdue.take(WARNINGS_EACH) {
-            let message = message::backup_overdue(self.title(it.item), name);
-            out.add_coded("backup_overdue", &message, &show).about(about(it));
+        let overdue =
+            self.items.iter().filter(|standing| standing.is_overdue && standing.status.failure.is_none());
+        for standing in overdue.take(WARNINGS_EACH) {
+            let message = message::backup_overdue(self.title(standing.item), name);
+            out.add_coded("backup_overdue", &message, &show).about(about(standing));
         }
         let mut own = Warnings::default();
         for (key, repository) in self.state.backups.repositories.iter().filter(|(key, _)| key.target == *name)
         {
             self.warn_of_repository(key, repository, &mut own);
         }
-        own.list.sort_by_key(|it| it.severity != v1::Severity::Critical);
+        own.list.sort_by_key(|warning| warning.severity != v1::Severity::Critical);
         out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
     }
 
@@ -249,9 +257,11 @@ impl TargetView<'_> {
     /// folder target may exist on only one server.
     fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
-        let is_reached = state.nodes_up().any(|it| target.is_reached_by(it.id));
-        let reports = state.nodes_up().filter_map(|it| target.reach.get(&it.id));
-        let worst = reports.filter_map(|it| Some((it.fault.as_ref()?, it.since))).max_by_key(|it| it.0.kind);
+        let is_reached = state.nodes_up().any(|node| target.is_reached_by(node.id));
+        let reports = state.nodes_up().filter_map(|node| target.reach.get(&node.id));
+        let worst = reports
+            .filter_map(|report| Some((report.fault.as_ref()?, report.since)))
+            .max_by_key(|it| it.0.kind);
         let (code, message) = match worst.map(|(fault, _)| (fault.kind, &fault.why)) {
             Some((TargetFaultKind::Full, why)) => ("backup_target_full", message::target_full(name, why)),
             Some((TargetFaultKind::Hung, why)) => ("backup_target_hung", message::target_hung(name, why)),
@@ -266,10 +276,13 @@ impl TargetView<'_> {
     /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
     fn broken(&self, owner: &str, repository: &Repository) -> (Message, String) {
         let (name, broken) = (self.name, &repository.status.broken);
-        let items = broken.keys().map(|id| match repository.catalog.get(id).map(|it| &it.backup.item) {
-            Some(it) => format!("{} {}", it.kind.word(), self.names.of(&it.name, it.subject.id())),
-            None => "unlisted snapshots".to_owned(),
-        });
+        let items =
+            broken.keys().map(|id| match repository.catalog.get(id).map(|entry| &entry.backup.item) {
+                Some(object) => {
+                    format!("{} {}", object.kind.word(), self.names.of(&object.name, object.subject.id()))
+                }
+                None => "unlisted snapshots".to_owned(),
+            });
         let items: Vec<String> = items.collect::<BTreeSet<_>>().into_iter().collect();
         let remedy = format!(
             "If the target's files can be brought back, do that, then: scpctl backup target run {name} --wait. Otherwise these \
@@ -308,7 +321,7 @@ impl TargetView<'_> {
                 .since(Some(at))
                 .critical();
         }
-        if let Some((task, failure)) = status.failures.iter().find(|(_, it)| it.count > 1) {
+        if let Some((task, failure)) = status.failures.iter().find(|(_, failure)| failure.count > 1) {
             let message = message::backup_task_failed(task.word(), &owner, name, names.words(&failure.why));
             out.add_coded("backup_maintenance_failed", &message, &remedy).about(about(key.owner()));
         }
@@ -342,7 +355,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
     let left_out = state.tenancy.projects.keys().copied().filter(|id| {
         let key = |target: &Name| RepositoryKey { target: target.clone(), project: Some(*id) };
         !state.is_being_erased(*id)
-            && targets.keys().all(|it| state.bars_from_target(&key(it), now).is_some())
+            && targets.keys().all(|target| state.bars_from_target(&key(target), now).is_some())
     });
     let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names)).collect();
     if !left_out.is_empty() {
@@ -384,7 +397,7 @@ pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
     let mut all = vec![format!("target = {}", command.target)];
     if let TargetChange::Add(setup) | TargetChange::Change(setup) = &command.change {
         let settings = &setup.settings;
-        let classes: Vec<&str> = settings.classes.iter().map(|it| it.word()).collect();
+        let classes: Vec<&str> = settings.classes.iter().map(|class| class.word()).collect();
         all.extend([
             format!("url = {}", setup.access.location.url()),
             format!("keep = {}", settings.retention),
@@ -392,10 +405,10 @@ pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
             format!("classes = {}", classes.join(",")),
             format!("paused = {}", settings.is_paused),
         ]);
-        all.extend(settings.country.map(|it| format!("country = {it}")));
+        all.extend(settings.country.map(|country| format!("country = {country}")));
     }
     if let TargetChange::Forget { objects, .. } = &command.change {
-        all.extend(objects.iter().map(|it| format!("forget {it}")));
+        all.extend(objects.iter().map(|object| format!("forget {object}")));
     }
     all
 }

@@ -22,12 +22,16 @@ static ROOTS: LazyLock<BTreeSet<Vec<u8>>> = LazyLock::new(|| {
     let roots = rustls_native_certs::load_native_certs().certs;
     roots
         .iter()
-        .filter_map(|it| Some(parse_x509_certificate(it).ok()?.1.subject().as_raw().to_vec()))
+        .filter_map(|root| Some(parse_x509_certificate(root).ok()?.1.subject().as_raw().to_vec()))
         .collect()
 });
 
-pub(crate) fn issued(it: &Issued) -> v1::IssuedCertificate {
-    v1::IssuedCertificate { issuer: it.issuer.clone(), expires_at: it.not_after.into(), warnings: Vec::new() }
+pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
+    v1::IssuedCertificate {
+        issuer: issued.issuer.clone(),
+        expires_at: issued.not_after.into(),
+        warnings: Vec::new(),
+    }
 }
 
 pub(crate) fn uploaded(it: &Issued, now: Timestamp) -> v1::IssuedCertificate {
@@ -35,8 +39,11 @@ pub(crate) fn uploaded(it: &Issued, now: Timestamp) -> v1::IssuedCertificate {
 }
 
 pub(super) fn wildcard(settings: &AppSettings, now: Timestamp) -> Option<v1::IssuedCertificate> {
-    let is_acme = settings.acme.as_ref().is_some_and(|it| it.wildcard.is_some());
-    settings.wildcard.as_ref().map(|it| if is_acme { issued(it) } else { uploaded(it, now) })
+    let is_acme = settings.acme.as_ref().is_some_and(|acme| acme.wildcard.is_some());
+    settings
+        .wildcard
+        .as_ref()
+        .map(|wildcard| if is_acme { issued(wildcard) } else { uploaded(wildcard, now) })
 }
 
 pub(super) fn wildcard_order(settings: &AppSettings) -> Option<v1::Certificate> {
@@ -50,8 +57,8 @@ pub(super) fn wildcard_order(settings: &AppSettings) -> Option<v1::Certificate> 
     })
 }
 
-pub(super) fn dns_server(it: &DnsUpdates) -> String {
-    let DnsUpdates { host, port, .. } = it;
+pub(super) fn dns_server(updates: &DnsUpdates) -> String {
+    let DnsUpdates { host, port, .. } = updates;
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -59,17 +66,17 @@ pub(super) fn dns_server(it: &DnsUpdates) -> String {
 /// self-signed root in the chain.
 fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
     let encoded: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok).collect();
-    let all: Vec<_> = encoded.iter().filter_map(|it| Some(parse_x509_certificate(it).ok()?.1)).collect();
+    let all: Vec<_> = encoded.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
     let mut warnings = Vec::new();
-    for (depth, it) in all.iter().enumerate() {
-        let (subject, issuer) = (it.subject(), it.issuer());
+    for (depth, certificate) in all.iter().enumerate() {
+        let (subject, issuer) = (certificate.subject(), certificate.issuer());
         if subject == issuer {
             warnings.extend((depth == 0).then(|| {
                 "the certificate is self-signed, so clients refuse it unless it is installed there".to_owned()
             }));
             break;
         }
-        warnings.extend(defect(it, now).map(|why| {
+        warnings.extend(defect(certificate, now).map(|why| {
             format!("clients will refuse the chain: {subject} {why}. Get a replacement from the CA")
         }));
         if ROOTS.contains(issuer.as_raw()) {
@@ -86,16 +93,16 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
     warnings
 }
 
-fn defect(it: &X509Certificate<'_>, now: Timestamp) -> Option<String> {
-    let (validity, now_s) = (it.validity(), i64::try_from(now.0 / 1000).ok()?);
-    let usage = it.extended_key_usage().ok().flatten();
+fn defect(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<String> {
+    let (validity, now_s) = (certificate.validity(), i64::try_from(now.0 / 1000).ok()?);
+    let usage = certificate.extended_key_usage().ok().flatten();
     if validity.not_after.timestamp() < now_s {
         Some(format!("expired at {}", validity.not_after))
     } else if validity.not_before.timestamp() > now_s + CLOCK_SKEW_S {
         Some(format!("is not valid before {}", validity.not_before))
-    } else if WEAK_SIGNATURES.contains(&it.signature_algorithm.algorithm.to_id_string().as_str()) {
+    } else if WEAK_SIGNATURES.contains(&certificate.signature_algorithm.algorithm.to_id_string().as_str()) {
         Some("is signed with SHA-1 or MD5".into())
-    } else if usage.is_some_and(|it| !it.value.server_auth && !it.value.any) {
+    } else if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {
         Some("is not for TLS servers (its extended key usage lacks serverAuth)".into())
     } else {
         None

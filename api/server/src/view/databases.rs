@@ -44,9 +44,13 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 /// Returns status notes that name the databases with recent diverged transactions. They are not warnings,
 /// because an ordinary failover leaves unacknowledged transactions behind.
 pub(super) fn diverged_notes(state: &State, names: Names) -> Vec<String> {
-    let is_recent = |it: &Aside| state.time.since_ms(it.at) < DIVERGED_SHOWN_FOR_MS;
+    let is_recent = |aside: &Aside| state.time.since_ms(aside.at) < DIVERGED_SHOWN_FOR_MS;
     let diverged = state.each::<Database>().filter(|(resource, _)| {
-        state.storage.databases.get(&resource.id).is_some_and(|it| it.backup.aside.iter().any(is_recent))
+        state
+            .storage
+            .databases
+            .get(&resource.id)
+            .is_some_and(|database| database.backup.aside.iter().any(is_recent))
     });
     let notes = diverged.take(WARNINGS_EACH).map(|(resource, _)| {
         let name = names.of(&resource.name, resource.id);
@@ -64,7 +68,8 @@ fn warn_of_members(
     out: &mut Warnings,
 ) {
     let name = names.of(&resource.name, resource.id);
-    let memory_mib = state.spec_of::<Database>(resource.id).map_or(0, |it| it.resources.memory_mib);
+    let memory_mib =
+        state.spec_of::<Database>(resource.id).map_or(0, |database| database.resources.memory_mib);
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
         let (server, health) = (&node.profile.name, &member.health);

@@ -84,7 +84,9 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
             Copies::Some => {}
             Copies::None => {
                 lost.push(seen.names.of(&volume.name, volume.id));
-                needed.extend(state.storage.volumes.get(&volume.id).into_iter().flat_map(|it| it.in_sync()));
+                needed.extend(
+                    state.storage.volumes.get(&volume.id).into_iter().flat_map(|volume| volume.in_sync()),
+                );
             }
         }
     }
@@ -144,9 +146,10 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
 /// Warns of volumes that are being restored. A restore into a new volume gets no warning, because no service
 /// is missing.
 fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
-    let volumes =
-        state.resources_of(Kind::Volume).filter(|it| state.fill_of(it.id).is_some_and(|fill| !fill.is_new));
-    let names: Vec<String> = volumes.map(|it| seen.names.of(&it.name, it.id)).collect();
+    let volumes = state
+        .resources_of(Kind::Volume)
+        .filter(|resource| state.fill_of(resource.id).is_some_and(|fill| !fill.is_new));
+    let names: Vec<String> = volumes.map(|volume| seen.names.of(&volume.name, volume.id)).collect();
     if !names.is_empty() {
         let remedy = "Wait. See the progress: scpctl operation list";
         out.add_coded("volume_restoring", &message::volumes_restoring(named(&names)), remedy);
@@ -155,11 +158,11 @@ fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
 
 fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
     let (mut lost, mut alone) = (Vec::new(), Vec::new());
-    for image in state.compute.images.values().filter(|it| it.is_in_replicas() && !it.is_deleted) {
-        let status = image.source.and_then(|it| state.storage.volumes.get(&it.volume));
-        match state.snapshot_of(image).map_or(0, |it| it.holders.len()) {
+    for image in state.compute.images.values().filter(|image| image.is_in_replicas() && !image.is_deleted) {
+        let status = image.source.and_then(|source| state.storage.volumes.get(&source.volume));
+        match state.snapshot_of(image).map_or(0, |snapshot| snapshot.holders.len()) {
             0 => lost.push(seen.names.of(&image.name, image.id)),
-            1 if status.is_some_and(|it| it.replicas.len() > 1) => {
+            1 if status.is_some_and(|status| status.replicas.len() > 1) => {
                 alone.push(seen.names.of(&image.name, image.id))
             }
             _ => {}
@@ -178,7 +181,8 @@ fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
 fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
     let blocked = state.resources_of(Kind::Volume).filter_map(|volume| {
         let status = state.storage.volumes.get(&volume.id)?;
-        let lacks_source = state.revert_sources(status.reverting.filter(|it| it.is_checked)?).is_empty();
+        let lacks_source =
+            state.revert_sources(status.reverting.filter(|revert| revert.is_checked)?).is_empty();
         Some((volume, lacks_source.then_some(RevertFault::Unreachable).or(status.revert_fault)?))
     });
     for (volume, fault) in blocked.take(WARNINGS_EACH) {

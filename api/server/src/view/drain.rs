@@ -25,13 +25,13 @@ const COMMANDS_MAX: usize = 10;
 pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names) -> v1::DrainPreview {
     let staying = &impact.staying;
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
-    let stays = |vm: &Vm| staying.iter().any(|it| it.unit == Unit::Vm(vm.id));
+    let stays = |vm: &Vm| staying.iter().any(|staying| staying.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
     let (mut staying_vms, mut staying_databases, mut staying_apps) = (Vec::new(), Vec::new(), Vec::new());
-    for it in staying {
-        let Some((kind, unit)) = reference(state, it.unit, names) else { continue };
-        let why = names.words(&it.why).to_owned();
-        match it.unit {
+    for stay in staying {
+        let Some((kind, unit)) = reference(state, stay.unit, names) else { continue };
+        let why = names.words(&stay.why).to_owned();
+        match stay.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
             Unit::Instance(_) | Unit::Head(_) => staying_apps.push(format!("{kind} {}: {why}", unit.name)),
@@ -79,7 +79,8 @@ pub(crate) fn waits_for(
         stop.is_some_and(|stop| !stop.remedies.is_empty())
     };
     let moves = |service: Subject| {
-        departure != Departure::Loss && predicted.staying.iter().all(|it| it.unit.subject() != service)
+        departure != Departure::Loss
+            && predicted.staying.iter().all(|staying| staying.unit.subject() != service)
     };
     let is_awaited = |service: Subject, effect: &Effect| match effect {
         Effect::Stops(stop) => !matches!(stop.cause, Cause::Needs(_)),
@@ -213,9 +214,9 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
             status.members.keys().eq([&node]) || current.eq([node])
         })
     });
-    let data = volumes.chain(databases).map(|it| {
-        let trash = if it.is_trashed() { " (in the trash)" } else { "" };
-        format!("{} {}{trash}", it.key().kind.word(), names.of(&it.name, it.id))
+    let data = volumes.chain(databases).map(|resource| {
+        let trash = if resource.is_trashed() { " (in the trash)" } else { "" };
+        format!("{} {}{trash}", resource.key().kind.word(), names.of(&resource.name, resource.id))
     });
     data.chain(images).collect()
 }

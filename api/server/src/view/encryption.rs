@@ -37,12 +37,15 @@ pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> Encry
 /// encrypted, or left from release 0.2. It counts as new if the volume has no data yet. It also does if an older
 /// replica is encrypted, because a conversion to encryption starts only while all replicas are up.
 fn has_only_encrypted_replicas(status: &VolumeStatus) -> bool {
-    let is_encrypted = |it: &Replica| it.storage.format == Some(ReplicaFormat::Encrypted);
+    let is_encrypted = |replica: &Replica| replica.storage.format == Some(ReplicaFormat::Encrypted);
     let is_empty = status.contents == Contents::Untouched
         || (status.opened_as == Some(Contents::Untouched) && status.mark == Mark::EMPTY);
     status.replicas.values().all(|replica| match replica.storage.format {
         Some(_) => is_encrypted(replica),
-        None => is_empty || status.replicas.values().any(|it| it.epoch < replica.epoch && is_encrypted(it)),
+        None => {
+            is_empty
+                || status.replicas.values().any(|other| other.epoch < replica.epoch && is_encrypted(other))
+        }
     })
 }
 
@@ -76,8 +79,8 @@ fn on_private_images(state: &State) -> usize {
     }
     let volumes = state
         .resources_and_trash_of(Kind::Volume)
-        .filter(|it| Volume::of(&it.spec).is_some_and(|volume| volume.is_encrypted));
-    let images = volumes.filter_map(|it| state.compute.images.get(&state.base_image_of(it.id)?));
+        .filter(|resource| Volume::of(&resource.spec).is_some_and(|volume| volume.is_encrypted));
+    let images = volumes.filter_map(|volume| state.compute.images.get(&state.base_image_of(volume.id)?));
     images.filter(|image| image.visibility == Visibility::Private).count()
 }
 
@@ -88,8 +91,8 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
     let servers = state.nodes.keys().map(|node| v1::EncryptionServer {
         node: node_reference(state, *node),
         holds_share: dealing.is_some_and(|dealing| dealing.holders.contains_key(node)),
-        share_fault: answers.get(node).and_then(|it| it.share_fault.clone()),
-        unlocked: answers.get(node).map(|it| dealing.is_some() && !it.is_locked),
+        share_fault: answers.get(node).and_then(|answer| answer.share_fault.clone()),
+        unlocked: answers.get(node).map(|answer| dealing.is_some() && !answer.is_locked),
     });
     v1::Encryption {
         enabled: state.keys.is_enabled(),
@@ -141,8 +144,9 @@ pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, 
     // Warn that a node is still unlocking the city's secret only if some project has a key. Until then,
     // nothing needs that secret.
     if service.is_some() || (standing.keys.is_locked && !state.keys.projects.is_empty()) {
-        let why =
-            service.and_then(|it| it.error.as_deref()).unwrap_or("it is asking the others for their shares");
+        let why = service
+            .and_then(|service| service.error.as_deref())
+            .unwrap_or("it is asking the others for their shares");
         let message = format!(
             "{node} is locked, so encrypted volumes, shares and databases, and iSCSI exports, do not start there: {why}"
         );
@@ -174,7 +178,8 @@ fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
             Some(Contact::Silent(_)) | None => absent.push(holder.profile.name.to_string()),
         }
     }
-    let is_unlocked = |it: &Contact| matches!(it, Contact::Answers(Some(it)) if !it.keys.is_locked);
+    let is_unlocked =
+        |contact: &Contact| matches!(contact, Contact::Answers(Some(contact)) if !contact.keys.is_locked);
     let needed = usize::from(dealing.threshold);
     absent.sort();
     if intact >= needed || seen.contacts.values().any(is_unlocked) {

@@ -84,13 +84,17 @@ fn is_of(copy: &OutsideCopy, project: ProjectId) -> bool {
 fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedData> {
     let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
     let past = state.residency.past_holdings.iter();
-    let past = past.filter(|it| it.held.project == Some(id) && it.until >= record.started_at);
+    let past = past.filter(|holding| holding.held.project == Some(id) && holding.until >= record.started_at);
     // Omit volume heads, which store no data, and backups, whose residency records end without confirmation
     // that the data was removed.
-    let past = past.filter(|it| {
-        !matches!(it.holding, Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_))
+    let past = past.filter(|holding| {
+        !matches!(
+            holding.holding,
+            Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_)
+        )
     });
-    let mut confirmed: BTreeMap<_, _> = past.map(|it| ((it.node, it.holding), it)).collect();
+    let mut confirmed: BTreeMap<_, _> =
+        past.map(|holding| ((holding.node, holding.holding), holding)).collect();
     // Do not count data as erased if it is still listed as a holding or an outside copy. A holding's record
     // also ends, without any removal, when its server leaves the city or moves to another country.
     confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
@@ -99,12 +103,12 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
             confirmed.remove(&(node, holding));
         }
     }
-    let holdings = confirmed.into_values().map(|it| ErasedData {
-        kind: it.holding.word().into(),
-        name: it.held.name.to_string(),
-        place: format!("on {}", it.node_name),
-        at: it.until.into(),
-        confirmed_by: format!("node {}", it.node_name),
+    let holdings = confirmed.into_values().map(|past| ErasedData {
+        kind: past.holding.word().into(),
+        name: past.held.name.to_string(),
+        place: format!("on {}", past.node_name),
+        at: past.until.into(),
+        confirmed_by: format!("node {}", past.node_name),
     });
     let folders = record.folders.iter().map(|((path, node), at)| ErasedData {
         kind: "volume_backups".into(),
@@ -149,23 +153,25 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
     if record.removed_at.is_some() {
         return Vec::new();
     }
-    let schedules = state.each::<BackupSchedule>().filter(|(it, _)| it.project == Some(id));
+    let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| resource.project == Some(id));
     let folders = schedules.map(|(resource, schedule)| {
-        let failures = schedule.volumes.values().filter_map(|it| it.failure.as_ref());
-        let until = match failures.filter(|it| it.at >= record.started_at).max_by_key(|it| it.at) {
-            Some(failure) => format!("until this is fixed: {}", failure.why),
-            None => "until a server that sees the folder has removed them".into(),
-        };
+        let failures = schedule.volumes.values().filter_map(|volume| volume.failure.as_ref());
+        let until =
+            match failures.filter(|failure| failure.at >= record.started_at).max_by_key(|failure| failure.at)
+            {
+                Some(failure) => format!("until this is fixed: {}", failure.why),
+                None => "until a server that sees the folder has removed them".into(),
+            };
         remaining("volume_backups", &resource.name, format!("in {}", schedule.folder), until)
     });
     let until = "until its VMs have stopped and its backup folders are purged";
     let project = remaining("project", &record.name, "in the city's state, with its key".into(), until);
-    folders.chain([project]).map(|it| RemainingData { in_progress: true, ..it }).collect()
+    folders.chain([project]).map(|remaining| RemainingData { in_progress: true, ..remaining }).collect()
 }
 
 fn awaited(state: &State, node: NodeId, kind: &str, name: impl ToString) -> RemainingData {
     let (server, is_up) =
-        (node_reference(state, node).name, state.nodes.get(&node).is_some_and(|it| it.is_up()));
+        (node_reference(state, node).name, state.nodes.get(&node).is_some_and(|node| node.is_up()));
     let until = match is_up {
         true => format!("until {server} confirms the removal"),
         false => format!("until {server}, which is down, returns and confirms the removal"),
@@ -192,7 +198,7 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
             // A server deletes no images while it has an orphan (an instance unknown to the city), because
             // the orphan may be using them.
             Holding::Image(_)
-                if state.nodes.get(node).is_some_and(|it| it.is_up() && !it.orphans.is_empty()) =>
+                if state.nodes.get(node).is_some_and(|node| node.is_up() && !node.orphans.is_empty()) =>
             {
                 let server = node_reference(state, *node).name;
                 let until =
@@ -216,7 +222,7 @@ fn logs_on_down_servers(state: &State, record: &ProjectErasure) -> Vec<Remaining
     let down = state
         .nodes
         .values()
-        .filter(|it| matches!(it.liveness, Liveness::Down { since, .. } if since < removed_by));
+        .filter(|node| matches!(node.liveness, Liveness::Down { since, .. } if since < removed_by));
     down.map(|node| {
         let server = &node.profile.name;
         let until = format!("until {server}, which is down, returns and removes them");
@@ -245,7 +251,7 @@ fn outside(
             let until =
                 "until the backups of the city's state from before the erasure have expired or are deleted";
             let had_project =
-                state.residency.outside.values().any(|it| is_of(it, id) && is_same_target(it, copy));
+                state.residency.outside.values().any(|other| is_of(other, id) && is_same_target(other, copy));
             had_project.then(|| {
                 remaining("state_backups", "settings, wrapped key, backup password", place(copy), until)
             })
@@ -257,7 +263,8 @@ fn outside(
         }),
         CopyPlace::Target { .. } if state.repository_of_copy(number).is_some() => {
             let key = state.repository_of_copy(number)?;
-            let is_writable = state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused);
+            let is_writable =
+                state.backups.targets.get(&key.target).is_some_and(|target| !target.settings.is_paused);
             let until = "until a server that can write to the target has removed it; the project's key stays until then";
             Some(RemainingData {
                 in_progress: is_writable && state.backup_worker(key, state.time).is_some(),
@@ -327,11 +334,9 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
 }
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
-    let slow = state
-        .residency
-        .erasures
-        .iter()
-        .filter(|(_, it)| it.removed_at.is_none() && now.since_ms(it.started_at) > EXPECTED_WITHIN_MS);
+    let slow = state.residency.erasures.iter().filter(|(_, erasure)| {
+        erasure.removed_at.is_none() && now.since_ms(erasure.started_at) > EXPECTED_WITHIN_MS
+    });
     for (id, record) in slow.take(WARNINGS_EACH) {
         let message = format!("the erasure of project {} has not finished", record.name);
         let remedy = format!("See what it waits for: scpctl project erasure {id}");

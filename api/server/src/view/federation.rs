@@ -18,7 +18,8 @@ use super::{
 /// Warns of partner cities that are unreachable. The leader maintains the connections to them, and reports
 /// those that have failed.
 pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
-    for (city, _) in state.each::<Treaty>().filter(|(_, it)| it.has_new_authority).take(WARNINGS_EACH) {
+    for (city, _) in state.each::<Treaty>().filter(|(_, treaty)| treaty.has_new_authority).take(WARNINGS_EACH)
+    {
         let city = &city.name;
         out.add(
             "partner_replaced_ca",
@@ -31,10 +32,11 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
         Contact::Answers(standing) => standing.as_ref(),
         Contact::Silent(_) => None,
     });
-    for (id, CutLink { since, why }) in standings.flat_map(|it| &it.cut_links).take(WARNINGS_EACH) {
+    for (id, CutLink { since, why }) in standings.flat_map(|standing| &standing.cut_links).take(WARNINGS_EACH)
+    {
         let is_in_force = state.spec_of::<Treaty>(*id).is_some_and(|treaty| treaty.is_in_force(seen.at));
         let treaty = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: *id });
-        let Some(city) = treaty.filter(|_| is_in_force).map(|it| &it.name) else { continue };
+        let Some(city) = treaty.filter(|_| is_in_force).map(|resource| &resource.name) else { continue };
         let added = match why.contains(NO_TREATY_HERE) {
             true => out.add(
                 "partner_left",
@@ -54,7 +56,9 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
 /// Warns of invalid country codes. Earlier releases accepted `UK`, `EL` and `EU`, and treated them as
 /// countries without a legal basis.
 pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
-    for country in state.countries().into_iter().filter(|it| !state.residency.legal_bases.contains_key(it)) {
+    for country in
+        state.countries().into_iter().filter(|country| !state.residency.legal_bases.contains_key(country))
+    {
         let Some(meant) = country.misnomer() else { continue };
         let message = format!(
             "this city, a server or a partner city is in {country}, which has no legal basis: {meant}"
@@ -67,7 +71,9 @@ pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
     for (id, residency) in &state.residency.projects {
         let Some(project) = state.tenancy.projects.get(id) else { continue };
         let named: BTreeSet<Country> = residency.all().flat_map(countries_in).collect();
-        for (country, meant) in named.into_iter().filter_map(|it| Some((it, state.misnomer(it)?))) {
+        for (country, meant) in
+            named.into_iter().filter_map(|country| Some((country, state.misnomer(country)?)))
+        {
             let message = format!(
                 "the policy of project {} names {country}, which matches no server: {meant}",
                 project.name

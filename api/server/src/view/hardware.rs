@@ -14,7 +14,7 @@ pub(super) const OLD_CAS: &str = "Secure Boot trusts only Microsoft's CAs of 201
     A boot loader that is signed only under a CA of 2023 does not start";
 
 pub(super) fn image_reference(state: &State, id: ImageId) -> v1::Reference {
-    let name = state.compute.images.get(&id).map_or_else(|| id.to_string(), |it| it.name.to_string());
+    let name = state.compute.images.get(&id).map_or_else(|| id.to_string(), |image| image.name.to_string());
     v1::Reference { id: id.to_string(), name }
 }
 

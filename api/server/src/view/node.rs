@@ -74,7 +74,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
     };
     let profile = &node.profile;
     let added_mib = state.disks_on(node.id).map(|(_, disk)| disk.seen.size_mib).sum();
-    let members = state.storage.databases.values().filter(|it| it.members.contains_key(&node.id));
+    let members = state.storage.databases.values().filter(|database| database.members.contains_key(&node.id));
     v1::Node {
         id: node.id.to_string(),
         name: profile.name.to_string(),
@@ -130,7 +130,7 @@ fn vms(state: &State, node: &Node) -> u64 {
 
 /// Counts the shares that a node serves. During a drain this includes iSCSI exports, which must move too.
 fn shares_served(state: &State, node: &Node) -> u64 {
-    let served = state.storage.volumes.iter().filter(|(_, it)| it.server == Some(node.id));
+    let served = state.storage.volumes.iter().filter(|(_, status)| status.server == Some(node.id));
     served.filter(|(id, _)| state.is_share_in_use(**id) || node.draining && state.needs_server(**id)).count()
         as u64
 }
@@ -159,10 +159,12 @@ pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
 /// Counts the database primaries on a node, which a drain waits for. Databases in the trash do not count,
 /// because they have no clients.
 fn primaries(state: &State, node: NodeId) -> u64 {
-    let in_use =
-        state.resources_of(scp_model::Kind::Database).filter_map(|it| state.storage.databases.get(&it.id));
-    in_use.filter(|it| writer(it, |id| state.nodes.get(&id).is_some_and(Node::is_up)) == Some(node)).count()
-        as u64
+    let in_use = state
+        .resources_of(scp_model::Kind::Database)
+        .filter_map(|resource| state.storage.databases.get(&resource.id));
+    in_use
+        .filter(|status| writer(status, |id| state.nodes.get(&id).is_some_and(Node::is_up)) == Some(node))
+        .count() as u64
 }
 
 /// Returns the node of a database's primary. During an election, returns the former primary's node unless it

@@ -31,7 +31,7 @@ fn sees_data(call: &Call, operation: &Operation) -> bool {
     }
     let project = operation.work.project().filter(|_| matches!(operation.work, Work::Workflow(_)));
     is_own(call, operation)
-        && project.is_none_or(|it| call.allowed(Action::ResourceManage, Scope::Project(it)))
+        && project.is_none_or(|project| call.allowed(Action::ResourceManage, Scope::Project(project)))
 }
 
 pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
@@ -78,13 +78,13 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
     let mut problem = cause(call, operation)?;
     if let Some(drained) = &operation.drained {
         let node = name(&call.state, Subject::Node(drained.node));
-        let earlier = problem.reason.take().map(|it| it + "\n").unwrap_or_default();
+        let earlier = problem.reason.take().map(|reason| reason + "\n").unwrap_or_default();
         problem.reason = Some(format!("{earlier}{node} stays cordoned until: scpctl node uncordon {node}"));
     }
     let is_explained = problem
         .reason
         .as_ref()
-        .is_some_and(|it| it.contains("nothing was imported") || it.contains("is incomplete"));
+        .is_some_and(|reason| reason.contains("nothing was imported") || reason.contains("is incomplete"));
     if let Some(checkpoint) = operation
         .checkpoints
         .values()
@@ -93,7 +93,8 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
     {
         let remains =
             what_remains(checkpoint, Attempt { operation: operation.id.0, number: operation.attempts });
-        problem.reason = Some(problem.reason.take().map(|it| it + "\n").unwrap_or_default() + &remains);
+        problem.reason =
+            Some(problem.reason.take().map(|reason| reason + "\n").unwrap_or_default() + &remains);
     }
     Some(problem)
 }
@@ -138,9 +139,9 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let (state, is_running) = (&call.state, operation.phase == OperationPhase::Running);
     let is_here = is_running && operation.runner == call.cluster().node();
     let live = call.server.shared.runners.live(operation.id).filter(|_| is_here);
-    let progress = Some(live.as_ref().map_or(operation.progress, |it| it.progress));
+    let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
-    let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |it| it.report.clone());
+    let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.report.clone());
     if operation.checkpoints.contains_key(scp_model::operation::CANCEL_REQUESTED) {
         let what = report.waiting_for.take().unwrap_or_default();
         report.waiting_for = Some(format!("cancelled, and ends after this server. {what}"));
@@ -149,19 +150,23 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     if !sees_data(call, operation) {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
     }
-    let object =
-        |it: &Subject| v1::OperationObject { kind: it.kind().into(), id: it.id(), name: name(state, *it) };
+    let object = |subject: &Subject| v1::OperationObject {
+        kind: subject.kind().into(),
+        id: subject.id(),
+        name: name(state, *subject),
+    };
     // For a failed operation, list only the created objects that still exist. Even if the operation is not
     // undone, the failing step may have deleted some.
     let error = error(call, operation);
-    let created = operation.created.iter().filter(|it| error.is_none() || state.name_of(**it).is_some());
+    let created =
+        operation.created.iter().filter(|subject| error.is_none() || state.name_of(**subject).is_some());
     let created = created.map(object).collect();
     v1::Operation {
         id: operation.id.to_string(),
         kind: kind(&operation.work).into(),
         name: operation.work.name().to_string(),
         subject: operation.work.subject().id(),
-        project: operation.work.project().map(|it| project_reference(state, it)),
+        project: operation.work.project().map(|project| project_reference(state, project)),
         started_by: match operation.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => name(state, Subject::User(user)),
             Actor::Node(node) | Actor::Leader(node) | Actor::Local(node) => {
@@ -173,13 +178,13 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         attempts: operation.attempts,
         may_cancel: operation.may_cancel(),
         report,
-        progress: progress.filter(|it| is_running && *it != Default::default()).map(|it| {
+        progress: progress.filter(|progress| is_running && *progress != Default::default()).map(|progress| {
             v1::OperationProgress {
-                done_bytes: it.done_bytes,
-                total_bytes: it.total_bytes.max(it.done_bytes),
+                done_bytes: progress.done_bytes,
+                total_bytes: progress.total_bytes.max(progress.done_bytes),
             }
         }),
-        obstacle: live.and_then(|it| it.obstacle),
+        obstacle: live.and_then(|live| live.obstacle),
         error,
         created,
         started_at: operation.started_at.into(),

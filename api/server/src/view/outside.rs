@@ -55,7 +55,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
                     .backups
                     .targets
                     .get(name)
-                    .is_some_and(|it| state.vault_at(&it.access.location).is_some()) =>
+                    .is_some_and(|target| state.vault_at(&target.access.location).is_some()) =>
             {
                 v1::OutsideReason::PartnerBackup
             }

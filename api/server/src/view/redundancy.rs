@@ -164,7 +164,8 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
         let wanted = usize::from(database.members).min(state.nodes.len());
         let status = state.storage.databases.get(&resource.id);
         // Exclude databases that accept no writes, because they get a separate warning.
-        state.takes_writes(resource.id) && status.is_some_and(|it| current_members(state, it) < wanted)
+        state.takes_writes(resource.id)
+            && status.is_some_and(|status| current_members(state, status) < wanted)
     });
     let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
     let Some(first) = names.first() else { return };

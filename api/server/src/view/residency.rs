@@ -31,14 +31,23 @@ pub(crate) fn project_data(
     let is_own = |node: NodeId, holding: Holding| {
         state.residency.holdings.get(&(node, holding)).is_some_and(|held| held.project == Some(project.id))
     };
-    let misplaced = state.misplaced(now).into_iter().filter(|it| shows_data && is_own(it.node, it.holding));
-    let abroad =
-        residency.all().last().filter(|_| shows_data).map(|it| state.transfers_broken_by(project.id, it));
+    let misplaced = state
+        .misplaced(now)
+        .into_iter()
+        .filter(|misplaced| shows_data && is_own(misplaced.node, misplaced.holding));
+    let abroad = residency
+        .all()
+        .last()
+        .filter(|_| shows_data)
+        .map(|residency| state.transfers_broken_by(project.id, residency));
     v1::ProjectData {
         project: project_reference(state, project.id),
         rules: data_rules(&residency.rules),
         next: residency.next.as_ref().map(data_rules),
-        misplaced: misplaced.map(|it| state.describe(&it)).chain(abroad.into_iter().flatten()).collect(),
+        misplaced: misplaced
+            .map(|misplaced| state.describe(&misplaced))
+            .chain(abroad.into_iter().flatten())
+            .collect(),
     }
 }
 
@@ -94,24 +103,22 @@ pub(crate) fn holdings(
         Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, in_trash, ..entry })
     });
     let is_told = |until: Timestamp| until > period.since.unwrap_or(period.at);
-    let past = state
-        .residency
-        .past_holdings
-        .iter()
-        .filter(|it| is_told_alone(it.holding) && is_there(&it.held) && is_told(it.until));
-    let past = past.map(|it| {
-        let node = v1::Reference { id: it.node.to_string(), name: it.node_name.to_string() };
-        let entry = entry(state, it.holding, &it.held, it.location, period.at);
-        v1::Holding { node, until: Some(it.until.into()), ..entry }
+    let past = state.residency.past_holdings.iter().filter(|holding| {
+        is_told_alone(holding.holding) && is_there(&holding.held) && is_told(holding.until)
+    });
+    let past = past.map(|holding| {
+        let node = v1::Reference { id: holding.node.to_string(), name: holding.node_name.to_string() };
+        let entry = entry(state, holding.holding, &holding.held, holding.location, period.at);
+        v1::Holding { node, until: Some(holding.until.into()), ..entry }
     });
     let mut all: Vec<v1::Holding> =
         present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
     all.extend(leftovers(state, &all));
     all.extend(app_logs(state, period, mail, &shows));
     all.sort_by(|a, b| {
-        let order = |it: &v1::Holding| {
-            let project = it.project.as_ref().map(|project| project.name.clone());
-            (project, it.kind.clone(), it.name.clone(), it.since, it.node.name.clone())
+        let order = |holding: &v1::Holding| {
+            let project = holding.project.as_ref().map(|project| project.name.clone());
+            (project, holding.kind.clone(), holding.name.clone(), holding.since, holding.node.name.clone())
         };
         order(a).cmp(&order(b))
     });
@@ -128,21 +135,24 @@ fn app_logs(
 ) -> Vec<v1::Holding> {
     let mut entries = Vec::new();
     let mut former = super::outside::entries(state, period, |owner| owner.is_none());
-    former.retain(|it| {
-        it.kind == Holding::Log.word() && it.outside.as_ref().is_some_and(|it| it.on_former_server)
+    former.retain(|holding| {
+        holding.kind == Holding::Log.word()
+            && holding.outside.as_ref().is_some_and(|outside| outside.on_former_server)
     });
     for app in state.log_owners().filter(|app| shows(app.project)) {
         let first = entries.len();
-        entries.extend(former.iter().filter(|it| app.created_at <= it.since.0).map(|server| v1::Holding {
-            kind: APP_LOGS.into(),
-            name: app.name.to_string(),
-            project: app.project.map(|project| project_reference(state, project)),
-            ..server.clone()
+        entries.extend(former.iter().filter(|entry| app.created_at <= entry.since.0).map(|server| {
+            v1::Holding {
+                kind: APP_LOGS.into(),
+                name: app.name.to_string(),
+                project: app.project.map(|project| project_reference(state, project)),
+                ..server.clone()
+            }
         }));
         for node in state.nodes.values() {
             // Skip a server that the policy forbids, unless it still has queued mail, which stays there until it is delivered.
             let forbidden = state.forbids_transit(Subject::Resource(app.key()), node, state.time);
-            if forbidden.is_some() && mail.get(&app.id).is_none_or(|it| !it.contains(&node.id)) {
+            if forbidden.is_some() && mail.get(&app.id).is_none_or(|holders| !holders.contains(&node.id)) {
                 continue;
             }
             let since = app.created_at.max(node.joined_at);
@@ -161,8 +171,8 @@ fn app_logs(
         if app.key().kind == Kind::App && (state.app_settings().mail.is_some() || mail.contains_key(&app.id))
         {
             let mut logs = entries[first..].to_vec();
-            logs.retain(|it| it.kind == APP_LOGS);
-            entries.extend(logs.into_iter().map(|it| v1::Holding { kind: MAIL_QUEUE.into(), ..it }));
+            logs.retain(|log| log.kind == APP_LOGS);
+            entries.extend(logs.into_iter().map(|log| v1::Holding { kind: MAIL_QUEUE.into(), ..log }));
         }
     }
     entries
@@ -176,11 +186,13 @@ fn leftovers(state: &State, listed: &[v1::Holding]) -> Vec<v1::Holding> {
     if state.resources_of(Kind::AppSettings).next().is_none() {
         return Vec::new();
     }
-    let is_absent = |it: &v1::Holding| match &it.outside {
+    let is_absent = |holding: &v1::Holding| match &holding.outside {
         Some(copy) => copy.on_former_server,
-        None => it.until.is_none() && state.find_node(&it.node.id).is_some_and(|node| !node.is_up()),
+        None => {
+            holding.until.is_none() && state.find_node(&holding.node.id).is_some_and(|node| !node.is_up())
+        }
     };
-    let servers = listed.iter().filter(|it| it.kind == Holding::Log.word() && is_absent(it));
+    let servers = listed.iter().filter(|holding| holding.kind == Holding::Log.word() && is_absent(holding));
     let entries = servers.flat_map(|server| {
         [APP_LOGS, MAIL_QUEUE].map(|kind| v1::Holding {
             kind: kind.into(),

@@ -77,17 +77,18 @@ fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
 
 pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
     let added = state.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
-    added
-        .map_or_else(|| root.recipe().is_some_and(|it| it.is_end_of_life(state.time)), |it| it.is_end_of_life)
+    added.map_or_else(
+        || root.recipe().is_some_and(|recipe| recipe.is_end_of_life(state.time)),
+        |root| root.is_end_of_life,
+    )
 }
 
 /// Lists the runtimes: first each language as installed on the servers, then each named root file system.
 pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
-    let own = Runtime::ALL.into_iter().filter(|it| *it != Runtime::Ruby).map(|runtime| {
-        let nodes = state
-            .nodes
-            .values()
-            .filter_map(|it| Some((it.profile.name.to_string(), it.app_support.runtimes.get(&runtime)?)));
+    let own = Runtime::ALL.into_iter().filter(|runtime| *runtime != Runtime::Ruby).map(|runtime| {
+        let nodes = state.nodes.values().filter_map(|node| {
+            Some((node.profile.name.to_string(), node.app_support.runtimes.get(&runtime)?))
+        });
         let (nodes, versions): (Vec<String>, Vec<&String>) = nodes.unzip();
         v1::AppRuntime {
             name: runtime.to_string(),
@@ -106,16 +107,16 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
         (services(state, now), state.roots_to_build(state.time), state.roots_due(state.time));
     let roots: BTreeSet<RootSpec> = offered.chain(added).chain(to_build.iter().cloned()).collect();
     let named = roots.iter().map(|root| {
-        let users = || services.iter().filter(|it| it.root == *root);
+        let users = || services.iter().filter(|service| service.root == *root);
         let built = state.apps.roots.get(root).filter(|_| to_build.contains(root));
         let lacks_builder = state.builder_of(root).is_none() && due.contains(root);
         v1::AppRuntime {
             building: due.contains(root) && !lacks_builder,
             failure: built
-                .and_then(|it| Some(it.failure.as_ref()?.why.clone()))
+                .and_then(|root| Some(root.failure.as_ref()?.why.clone()))
                 .or_else(|| lacks_builder.then(|| NO_BUILDER.into())),
-            outdated: users().filter(|it| it.is_outdated || it.obstacle.is_some()).count() as u64,
-            failed_updates: users().filter(|it| it.has_failed).count() as u64,
+            outdated: users().filter(|user| user.is_outdated || user.obstacle.is_some()).count() as u64,
+            failed_updates: users().filter(|user| user.has_failed).count() as u64,
             ..describe(state, root)
         }
     });
@@ -129,18 +130,20 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let added = is_plain && state.app_settings().roots.contains_key(&root.name);
     let (archive, recipe) =
         (state.root_archive(root), root.recipe().filter(|_| state.level >= Level::FOURTH));
-    let can_run =
-        |node: &&Node| archive.is_some() || is_plain && recipe.is_some_and(|it| state.node_has(node, it));
+    let can_run = |node: &&Node| {
+        archive.is_some() || is_plain && recipe.is_some_and(|recipe| state.node_has(node, recipe))
+    };
     v1::AppRuntime {
         name: root.to_string(),
-        version: recipe.filter(|_| !added).map(|it| it.version.into()),
+        version: recipe.filter(|_| !added).map(|recipe| recipe.version.into()),
         added,
         end_of_life: is_end_of_life(state, root),
         nodes: state.sandbox_nodes().filter(can_run).map(|node| node.profile.name.to_string()).collect(),
-        default: is_plain && recipe.is_some_and(|it| state.default_recipe(it.software) == Some(it)),
+        default: is_plain
+            && recipe.is_some_and(|recipe| state.default_recipe(recipe.software) == Some(recipe)),
         supported_until: recipe
             .filter(|_| !added)
-            .map(|it| Timestamp(it.suite.supported_until().0 - DAY_MS).into()),
+            .map(|recipe| Timestamp(recipe.suite.supported_until().0 - DAY_MS).into()),
         built_at: archive.and_then(|id| Some(state.compute.images.get(&id)?.created_at.into())),
         ..Default::default()
     }
@@ -148,19 +151,22 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
 
 /// Lists the services' names, each with the name of its root file system.
 fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<String> {
-    let all = services.map(|it| format!("{} ({})", names.of(&it.resource.name, it.resource.id), it.root));
+    let all = services.map(|service| {
+        format!("{} ({})", names.of(&service.resource.name, service.resource.id), service.root)
+    });
     Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())
 }
 
 fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
     let image = state.root_archive(root).and_then(|id| state.compute.images.get(&id));
-    image.map_or(0, |it| state.time.since_ms(it.created_at))
+    image.map_or(0, |image| state.time.since_ms(image.created_at))
 }
 
 pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnings) {
     let services = services(state, now);
     warn_of_databases(&services, names, out);
-    if let Some(list) = listed(services.iter().filter(|it| is_end_of_life(state, &it.root)), names) {
+    if let Some(list) = listed(services.iter().filter(|service| is_end_of_life(state, &service.root)), names)
+    {
         let message = format!("applications run on a runtime that gets no security updates: {list}");
         out.add(
             "runtime_end_of_life",
@@ -168,9 +174,12 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             "Port them to a current runtime. See those: scpctl app runtime list",
         );
     }
-    let is_overdue =
-        |it: &&Service<'_>| it.has_failed || it.is_outdated && revision_age_ms(state, &it.root) >= OVERDUE_MS;
-    if let Some(list) = listed(services.iter().filter(|it| it.obstacle.is_none()).filter(is_overdue), names) {
+    let is_overdue = |service: &&Service<'_>| {
+        service.has_failed || service.is_outdated && revision_age_ms(state, &service.root) >= OVERDUE_MS
+    };
+    if let Some(list) =
+        listed(services.iter().filter(|service| service.obstacle.is_none()).filter(is_overdue), names)
+    {
         let remedy = "If a restart has failed, see why: scpctl app show NAME. Then restart them: scpctl app runtime update";
         out.add(
             "runtime_outdated",
@@ -178,9 +187,12 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             remedy,
         );
     }
-    let is_stale = |it: &&Service<'_>| {
-        let is_added = it.root.packages.is_empty() && state.app_settings().roots.contains_key(&it.root.name);
-        is_added && !is_end_of_life(state, &it.root) && revision_age_ms(state, &it.root) >= ADDED_AGE_MAX_MS
+    let is_stale = |service: &&Service<'_>| {
+        let is_added =
+            service.root.packages.is_empty() && state.app_settings().roots.contains_key(&service.root.name);
+        is_added
+            && !is_end_of_life(state, &service.root)
+            && revision_age_ms(state, &service.root) >= ADDED_AGE_MAX_MS
     };
     if let Some(list) = listed(services.iter().filter(is_stale), names) {
         let message = format!(
@@ -199,7 +211,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
 
 fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings) {
     if let Some(list) =
-        listed(services.iter().filter(|it| it.obstacle == Some(UpdateObstacle::Refused)), names)
+        listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Refused)), names)
     {
         let message = format!(
             "databases are not updated, because the city's runtime lacks their engine or one of their extensions: {list}"
@@ -209,7 +221,7 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
         out.add("runtime_incomplete", message, remedy);
     }
     if let Some(list) =
-        listed(services.iter().filter(|it| it.obstacle == Some(UpdateObstacle::Failing)), names)
+        listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Failing)), names)
     {
         let remedy = "See why: scpctl db show NAME. Then repeat the update: scpctl app runtime update";
         out.add(
@@ -222,15 +234,15 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
 
 fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warnings) {
     let known = state.apps.roots.get(root);
-    let why = known.and_then(|it| Some(names.words(&it.failure.as_ref()?.why)));
+    let why = known.and_then(|root| Some(names.words(&root.failure.as_ref()?.why)));
     let Some(why) = why.or_else(|| state.builder_of(root).is_none().then_some(NO_BUILDER)) else { return };
     let message = match known.filter(|_| state.root_archive(root).is_some()) {
         None => message::runtime_missing(root, why),
-        Some(it)
-            if state.time.since_ms(it.checked_at) >= OVERDUE_MS
+        Some(built)
+            if state.time.since_ms(built.checked_at) >= OVERDUE_MS
                 || state.settings.update_request(state.time).is_some() =>
         {
-            message::runtime_unchecked(root, v1::Time::from(it.checked_at), why)
+            message::runtime_unchecked(root, v1::Time::from(built.checked_at), why)
         }
         Some(_) => return,
     };
@@ -258,10 +270,12 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         format!("services wait for a restart with security updates: {list}. {when}; to restart them now: scpctl app runtime update")
     });
     let month = v1::Time::from(state.time).to_string();
-    let is_unmaintained = |it: &Service<'_>| {
-        let has_ended =
-            it.root.recipe().is_some_and(|it| month.get(..it.upstream_end.len()) > Some(it.upstream_end));
-        has_ended && !is_end_of_life(state, &it.root)
+    let is_unmaintained = |service: &Service<'_>| {
+        let has_ended = service
+            .root
+            .recipe()
+            .is_some_and(|recipe| month.get(..recipe.upstream_end.len()) > Some(recipe.upstream_end));
+        has_ended && !is_end_of_life(state, &service.root)
     };
     let unmaintained = shown(&is_unmaintained).map(|list| {
         format!("only Debian still maintains the versions of {list}. See newer ones: scpctl app runtime list")

@@ -23,14 +23,20 @@ pub(crate) fn without_outside_backup(
     is_visible: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<scp_model::ResourceKey> {
     let mut saved: BTreeSet<ResourceId> = BTreeSet::new();
-    for (_, schedule) in state.each::<BackupSchedule>().filter(|(_, it)| is_outside(state, it, folders)) {
+    for (_, schedule) in
+        state.each::<BackupSchedule>().filter(|(_, schedule)| is_outside(state, schedule, folders))
+    {
         saved.extend(schedule.volumes.iter().filter(|(_, backups)| backups.last.is_some()).map(|(id, _)| id));
     }
     saved.extend(in_targets(state, now));
-    let volumes =
-        state.resources_of(Kind::Volume).filter(|it| state.is_written(it.id) && !saved.contains(&it.id));
-    let data = volumes.chain(state.resources_of(Kind::Database).filter(|it| !saved.contains(&it.id)));
-    data.filter(|it| is_visible(it.project) && !is_in_vault(state, it, now)).map(Resource::key).collect()
+    let volumes = state
+        .resources_of(Kind::Volume)
+        .filter(|resource| state.is_written(resource.id) && !saved.contains(&resource.id));
+    let data =
+        volumes.chain(state.resources_of(Kind::Database).filter(|resource| !saved.contains(&resource.id)));
+    data.filter(|resource| is_visible(resource.project) && !is_in_vault(state, resource, now))
+        .map(Resource::key)
+        .collect()
 }
 
 /// Whether a schedule's backup folder is on storage outside the servers. It is not if any server has the
@@ -44,13 +50,15 @@ fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Outcomes) -> b
 /// The resources that have a backup in a target outside the servers, and are still backed up there.
 fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId> {
     let outside = state.backups.repositories.iter().filter(move |(key, _)| {
-        let protection = state.backups.targets.get(&key.target).map(|it| &it.access.protection);
+        let protection = state.backups.targets.get(&key.target).map(|target| &target.access.protection);
         !matches!(protection, Some(TargetProtection::OwnDisk { .. }))
             && state.bars_from_target(key, now).is_none()
             && state.old_key_hold(&key.target).is_none()
     });
-    let objects = outside.flat_map(|(_, it)| it.catalog.values()).flat_map(|it| it.backup.objects());
-    objects.filter_map(|it| if let Subject::Resource(key) = it.subject { Some(key.id) } else { None })
+    let objects = outside
+        .flat_map(|(_, repository)| repository.catalog.values())
+        .flat_map(|entry| entry.backup.objects());
+    objects.filter_map(|object| if let Subject::Resource(key) = object.subject { Some(key.id) } else { None })
 }
 
 fn is_in_vault(state: &State, resource: &Resource, now: Timestamp) -> bool {

@@ -23,7 +23,13 @@ use super::{
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let mut problems = Vec::new();
     for node in state.nodes_up().filter(|node| seen.answers(node.id)) {
-        problems.extend(seen.live.get(&node.id).into_iter().flat_map(|it| &it.problems).map(|it| (it, node)));
+        problems.extend(
+            seen.live
+                .get(&node.id)
+                .into_iter()
+                .flat_map(|live| &live.problems)
+                .map(|problem| (problem, node)),
+        );
     }
     problems.sort_by_key(|(problem, node)| (*problem, &node.profile.name));
     uplinks(state, out);
@@ -101,7 +107,11 @@ fn hardware(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warni
 fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
     let name = &node.profile.name;
     let peer = |address: &IpAddr| {
-        state.nodes_up().map(|it| &it.profile).find(|it| it.mesh_address.ip() == *address).map(|it| &it.name)
+        state
+            .nodes_up()
+            .map(|node| &node.profile)
+            .find(|profile| profile.mesh_address.ip() == *address)
+            .map(|profile| &profile.name)
     };
     let inspect = |chain: &str| match chain.strip_prefix("iptables-legacy ") {
         Some(chain) => format!("To see the rules, on {name}: iptables-legacy -S {chain}"),

@@ -109,7 +109,7 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
         let list: Vec<String> = unchecked.iter().map(describe).collect();
         let message =
             format!("{} could not be checked: {}", plural(list.len() as u64, "service"), named(&list));
-        let remedy = match unchecked.iter().all(|it| it.result.needs_upgrade) {
+        let remedy = match unchecked.iter().all(|checked| checked.result.needs_upgrade) {
             true => "Finish the upgrade. See each server's release: scpctl node list",
             false => "Fix any warning about their servers, then check again: scpctl status",
         };

@@ -48,8 +48,11 @@ pub(crate) fn quota_usage(state: &State, project: &Project) -> v1::QuotaUsage {
 
 pub(crate) fn project(state: &State, project: &Project) -> v1::Project {
     let id = project.department;
-    let department =
-        state.tenancy.departments.get(&id).map_or_else(|| id.to_string(), |it| it.name.to_string());
+    let department = state
+        .tenancy
+        .departments
+        .get(&id)
+        .map_or_else(|| id.to_string(), |department| department.name.to_string());
     let v1::QuotaUsage { quota, usage, resources } = quota_usage(state, project);
     v1::Project {
         id: project.id.to_string(),
@@ -100,7 +103,7 @@ pub(crate) fn user(state: &State, user: &User) -> v1::User {
         has_totp: user.totp.is_some(),
         full_name: user.person.full_name.clone(),
         email: user.person.email.clone(),
-        directory: user.external.as_ref().map(|it| it.provider.to_string()),
+        directory: user.external.as_ref().map(|account| account.provider.to_string()),
         recovery_codes: Vec::new(),
         labels: labels_of(state, Subject::User(user.id)),
         annotations: annotations_of(state, Subject::User(user.id)),
@@ -179,7 +182,11 @@ fn holding_volume<'a>(state: &'a State, image: &Image) -> Option<&'a scp_model::
 }
 
 fn snapshot_holders<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a scp_model::NodeId> {
-    state.snapshot_of(image).filter(|_| image.is_in_replicas()).into_iter().flat_map(|it| &it.holders)
+    state
+        .snapshot_of(image)
+        .filter(|_| image.is_in_replicas())
+        .into_iter()
+        .flat_map(|snapshot| &snapshot.holders)
 }
 
 fn replicas_held(state: &State, image: &Image) -> u64 {
@@ -233,7 +240,7 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         replicas: image.replicas.iter().chain(in_replicas).map(replica).collect(),
         in_replicas: image.is_in_replicas(),
         expires_at: image.expires_at().map(Into::into),
-        snapshot_mib: state.snapshot_of(image).map(|it| it.saved_mib),
+        snapshot_mib: state.snapshot_of(image).map(|snapshot| snapshot.saved_mib),
         created_at: image.created_at.into(),
         firmware: match state.compute.uefi_images.contains(&image.id) {
             true => v1::Firmware::Uefi,

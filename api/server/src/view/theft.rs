@@ -23,7 +23,9 @@ pub fn authority(state: &State) -> v1::Authority {
     let city = state.city.as_ref();
     v1::Authority {
         certificates: city.map(signed::trusted_text).unwrap_or_default(),
-        replaced_at: city.and_then(|city| city.former_authorities.first()).map(|it| it.replaced_at.into()),
+        replaced_at: city
+            .and_then(|city| city.former_authorities.first())
+            .map(|authority| authority.replaced_at.into()),
     }
 }
 
@@ -66,7 +68,7 @@ fn listed(names: impl Iterator<Item = String>) -> Option<String> {
 }
 
 fn name(state: &State, resource: &Resource) -> String {
-    let project = resource.project.and_then(|it: ProjectId| state.name_of(Subject::Project(it)));
+    let project = resource.project.and_then(|project: ProjectId| state.name_of(Subject::Project(project)));
     project.map_or_else(|| resource.name.to_string(), |project| format!("{project}/{}", resource.name))
 }
 
@@ -91,7 +93,7 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
             "scpctl app restart NAME",
         ));
     }
-    let partners = listed(state.each::<Treaty>().map(|(it, _)| it.name.to_string()));
+    let partners = listed(state.each::<Treaty>().map(|(resource, _)| resource.name.to_string()));
     steps.extend(partners.map(|partners| {
         step(
             "partners",
@@ -124,7 +126,7 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
             "Change them there, then: scpctl app settings set --help",
         )
     }));
-    let alerts = listed(state.resources_of(Kind::Alert).map(|it| name(state, it)));
+    let alerts = listed(state.resources_of(Kind::Alert).map(|resource| name(state, resource)));
     steps.extend(alerts.map(|alerts| {
         step(
             "alerts",
@@ -146,11 +148,17 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         let what = format!("{secrets} from before {}, in old log entries and backups", v1::Time(until));
         steps.push(step("secrets", what, change));
     }
-    let volumes = state.each::<Volume>().filter(|(_, it)| !it.is_encrypted).map(|(it, _)| it);
-    let databases = state.each::<Database>().filter(|(_, it)| !it.encryption.is_on()).map(|(it, _)| it);
-    let schedules =
-        state.each::<BackupSchedule>().filter(|(_, it)| it.wrapped_key.is_none()).map(|(it, _)| it);
-    let plain = listed(volumes.chain(databases).chain(schedules).map(|it| name(state, it)));
+    let volumes =
+        state.each::<Volume>().filter(|(_, volume)| !volume.is_encrypted).map(|(resource, _)| resource);
+    let databases = state
+        .each::<Database>()
+        .filter(|(_, database)| !database.encryption.is_on())
+        .map(|(resource, _)| resource);
+    let schedules = state
+        .each::<BackupSchedule>()
+        .filter(|(_, schedule)| schedule.wrapped_key.is_none())
+        .map(|(resource, _)| resource);
+    let plain = listed(volumes.chain(databases).chain(schedules).map(|resource| name(state, resource)));
     let report = "Assess what the server held, and whether to report a breach: scpctl where";
     steps.extend(
         plain.map(|names| step("unencrypted", format!("unencrypted data and backups: {names}"), report)),
@@ -186,7 +194,9 @@ fn old_key(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1:
 
 fn pinned(state: &State, kind: Kind) -> Vec<String> {
     let all = state.resources_and_trash_of(kind);
-    all.filter(|it| state.keys.pinned.contains_key(&it.id)).map(|it| name(state, it)).collect()
+    all.filter(|resource| state.keys.pinned.contains_key(&resource.id))
+        .map(|resource| name(state, resource))
+        .collect()
 }
 
 /// Returns the remediation steps for data that can still be read with a replaced recovery code, or with a
@@ -195,10 +205,11 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let keys = &state.keys;
     let targets = state.backups.targets.keys().filter(|target| state.has_backups_with_old_key(target));
     let targets: Vec<String> = targets.map(ToString::to_string).collect();
-    let schedules = state.each::<BackupSchedule>().filter(|(_, it)| keys.is_old_folder(it.repository));
+    let schedules =
+        state.each::<BackupSchedule>().filter(|(_, schedule)| keys.is_old_folder(schedule.repository));
     let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
-    let converted = state.each::<Database>().filter(|(resource, it)| {
-        matches!(it.encryption, Encryption::Converted | Encryption::Wrapped(_))
+    let converted = state.each::<Database>().filter(|(resource, database)| {
+        matches!(database.encryption, Encryption::Converted | Encryption::Wrapped(_))
             && !keys.pinned.contains_key(&resource.id)
     });
     let mut databases = pinned(state, Kind::Database);

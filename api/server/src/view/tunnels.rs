@@ -31,7 +31,11 @@ pub(crate) fn without_wireguard(state: &State) -> Option<String> {
 /// Names the nodes that may still send unencrypted traffic. A node that is down counts, because its server
 /// may keep running without `scpd`.
 fn unconfirmed(state: &State) -> Option<String> {
-    names(state.tunnel_nodes().filter(|node| !node.tunnels.as_ref().is_some_and(|it| it.blocks_clear_text)))
+    names(
+        state
+            .tunnel_nodes()
+            .filter(|node| !node.tunnels.as_ref().is_some_and(|tunnels| tunnels.blocks_clear_text)),
+    )
 }
 
 pub(super) fn encryption(state: &State) -> v1::TunnelEncryption {
@@ -54,7 +58,7 @@ pub(crate) fn of_city(state: &State) -> v1::Tunnels {
         let reported = node.tunnels.clone().unwrap_or_default();
         v1::NodeTunnels {
             node: node_reference(state, node.id),
-            driver: node.tunnels.as_ref().map(|it| match it.back_end {
+            driver: node.tunnels.as_ref().map(|tunnels| match tunnels.back_end {
                 TunnelBackEnd::Kernel => v1::NetworkDriver::Kernel,
                 TunnelBackEnd::Ovs => v1::NetworkDriver::Ovs,
                 TunnelBackEnd::OvsUserspace => v1::NetworkDriver::OvsUserspace,
@@ -91,8 +95,9 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
 pub(super) fn note(state: &State) -> Option<&'static str> {
     let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
     let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
-    let is_copied =
-        |node: &Node| node.tunnels.as_ref().is_some_and(|it| it.mirror.is_some() || it.sflow.is_some());
+    let is_copied = |node: &Node| {
+        node.tunnels.as_ref().is_some_and(|tunnels| tunnels.mirror.is_some() || tunnels.sflow.is_some())
+    };
     match state.tunnel_encryption() {
         TunnelEncryption::On => state.nodes.values().any(is_copied).then_some(
             "some servers copy the traffic of VMs in clear text to a mirror port or by sFlow: scpctl network encryption",

@@ -31,8 +31,8 @@ pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp
         left_out: left_out
             .map(|(project, why)| v1::LeftOutProject { project: project_reference(state, project), why })
             .collect(),
-        last_backup: vault.last_backup.as_ref().map(|it| run(state, it)),
-        last_restore: vault.last_restore.as_ref().map(|it| run(state, it)),
+        last_backup: vault.last_backup.as_ref().map(|backup| run(state, backup)),
+        last_restore: vault.last_restore.as_ref().map(|restore| run(state, restore)),
     }
 }
 
@@ -43,7 +43,7 @@ fn run(state: &State, run: &VaultRun) -> v1::VaultRun {
         objects: run.objects,
         bytes: run.bytes,
         failed: run.failed,
-        failures: run.failures.iter().map(|it| failure(state, it)).collect(),
+        failures: run.failures.iter().map(|failed| failure(state, failed)).collect(),
     }
 }
 
@@ -52,7 +52,7 @@ fn failure(state: &State, VaultFailure { subject, why }: &VaultFailure) -> Strin
         None => why.clone(),
         Some(Subject::City) => format!("the city's state: {why}"),
         Some(subject) => {
-            let project = state.project_of(*subject).map(|it| project_reference(state, it).name);
+            let project = state.project_of(*subject).map(|project| project_reference(state, project).name);
             format!(
                 "{}{}: {why}",
                 state.title(*subject),
@@ -94,8 +94,8 @@ pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) ->
                 _ => continue,
             };
             let mut entries = history.intact(object.subject);
-            entries.retain(|it| to.is_none_or(|to| it.backup.at <= to));
-            all.extend(entries.last().map(|it| stored(id, it.backup.at, keep_ms, entries.len())));
+            entries.retain(|entry| to.is_none_or(|to| entry.backup.at <= to));
+            all.extend(entries.last().map(|entry| stored(id, entry.backup.at, keep_ms, entries.len())));
         }
     }
     all
@@ -105,7 +105,7 @@ pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) ->
 /// backups, so they become each object's newest entry.
 pub(crate) fn merge(listing: &mut Listing, newer: Vec<StoredBackup>) {
     for backup in newer {
-        match listing.newest.iter_mut().find(|it| it.record.object == backup.record.object) {
+        match listing.newest.iter_mut().find(|stored| stored.record.object == backup.record.object) {
             Some(known) => *known = StoredBackup { count: known.count + backup.count, ..backup },
             None => listing.newest.push(backup),
         }
@@ -118,7 +118,7 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
     let backup = |&StoredBackup { record, stored_at, count }: &StoredBackup| {
         let find = |kind| owner?.resources.get(&ResourceKey { kind, id: record.object });
         let resource = find(Kind::Volume).or_else(|| find(Kind::Database));
-        let kind = match resource.map(|it| &it.spec) {
+        let kind = match resource.map(|resource| &resource.spec) {
             None if record.object == STATE => "state",
             None => "data",
             Some(Spec::Volume(volume)) if volume.share.is_some() => "share",
@@ -127,9 +127,9 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
         v1::VaultBackup {
             kind: kind.into(),
             id: record.object.to_string(),
-            name: resource.map(|it| it.name.to_string()),
+            name: resource.map(|resource| resource.name.to_string()),
             project: owner
-                .zip(resource.and_then(|it| it.project))
+                .zip(resource.and_then(|resource| resource.project))
                 .map(|(state, id)| project_reference(state, id)),
             at: record.at.into(),
             stored_at: stored_at.into(),
@@ -148,7 +148,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
         });
         let remedy = format!("Fix that, then: scpctl backup vault run {partner} --wait");
         let last = vault.last_backup.as_ref();
-        if let Some((last, first)) = last.and_then(|it| Some((it, it.failures.first()?))) {
+        if let Some((last, first)) = last.and_then(|run| Some((run, run.failures.first()?))) {
             let why = match names {
                 Names::Told => failure(state, first),
                 Names::Withheld => plural(last.failed, "failure"),
@@ -192,8 +192,8 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
         _ => None,
     });
     let target = state.target_in(partner).map(|it| it.0);
-    let saved = state.backups.repositories.iter().filter_map(|(key, it)| {
-        key.project.filter(|_| Some(&key.target) == target && !it.catalog.is_empty())
+    let saved = state.backups.repositories.iter().filter_map(|(key, repository)| {
+        key.project.filter(|_| Some(&key.target) == target && !repository.catalog.is_empty())
     });
     let dropped: BTreeSet<_> = sent
         .chain(saved)

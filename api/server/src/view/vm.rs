@@ -83,7 +83,11 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         has_boot_volume: state.boot_volume_of(vm.id).is_some(),
         deleted_with_it: deleted_with(state, vm),
         resized_from: vm.control.resize.as_ref().map(|resize| resize.previous.flavor.to_string()),
-        migration: vm.control.migration.as_ref().map(|it| Box::new(super::vm_control::migration(state, it))),
+        migration: vm
+            .control
+            .migration
+            .as_ref()
+            .map(|migration| Box::new(super::vm_control::migration(state, migration))),
         protected: vm.is_protected,
         labels: labels_of(state, Subject::Vm(vm.id)),
         annotations: annotations_of(state, Subject::Vm(vm.id)),

@@ -369,9 +369,9 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
 fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     for (node, staying) in &seen.stuck_drains {
         let name = name_of(state, *node);
-        let all = staying.iter().filter_map(|it| {
-            let (kind, unit) = drain::reference(state, it.unit, seen.names)?;
-            Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&it.why)))
+        let all = staying.iter().filter_map(|staying| {
+            let (kind, unit) = drain::reference(state, staying.unit, seen.names)?;
+            Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&staying.why)))
         });
         let message = format!("the drain of {name} cannot end: {}", named(&all.collect::<Vec<_>>()));
         let remedy = format!("Free capacity elsewhere, or end the drain: scpctl node uncordon {name}");

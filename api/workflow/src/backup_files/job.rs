@@ -79,7 +79,7 @@ impl Order {
 
     /// Builds the error for a missing file. `path` is the requested path, with forward slashes.
     pub(super) fn not_found(&self, path: &Path) -> Error {
-        let parent = path.parent().and_then(Path::to_str).filter(|it| !it.is_empty()).unwrap_or(".");
+        let parent = path.parent().and_then(Path::to_str).filter(|parent| !parent.is_empty()).unwrap_or(".");
         Error::not_found(format!("the backup of {} has no {}", self.name, quoted(&self.path))).remedy(
             format!(
                 "try an earlier time with --to, or list the directory: scpctl restore files {} {} --list",

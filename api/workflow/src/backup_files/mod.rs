@@ -67,7 +67,7 @@ impl Frame {
 /// Turns `C:\Users` or `Users\ana` into a path with slashes and without a drive. `None` if it is not a
 /// Windows path.
 pub fn from_windows(path: &str) -> Option<String> {
-    let rest = path.strip_prefix(|it: char| it.is_ascii_alphabetic()).and_then(|it| it.strip_prefix(':'));
+    let rest = path.strip_prefix(|c: char| c.is_ascii_alphabetic()).and_then(|rest| rest.strip_prefix(':'));
     let rest = rest.or((path.contains('\\') && !path.contains('/')).then_some(path))?;
     Some(rest.replace('\\', "/"))
 }

@@ -102,10 +102,10 @@ pub(super) fn parse_listing(printed: &str, directory: &str) -> Option<Vec<(OsStr
 pub(super) fn parse_stat(text: &str) -> Option<Stat> {
     let unnamed = |kind: &str| {
         text.split("\nDumping attribute ")
-            .find(|it| it.starts_with(kind) && !it.contains("\tAttribute name:"))
+            .find(|attribute| attribute.starts_with(kind) && !attribute.contains("\tAttribute name:"))
     };
     let (standard, reparse) = (unnamed("$STANDARD_INFORMATION")?, unnamed("$REPARSE_POINT"));
-    let tag = reparse.and_then(|it| number(it, "Reparse tag:", 16)).unwrap_or(0);
+    let tag = reparse.and_then(|text| number(text, "Reparse tag:", 16)).unwrap_or(0);
     let mut file = if tag & NAME_SURROGATE != 0 {
         SavedFile::new(SavedFileKind::Special, 0o600)
     } else if field(text, "MFT Record Flags:")?.contains("DIRECTORY") {

@@ -98,8 +98,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             let [path, shown] =
                 [top, destination].map(|base| base.iter().chain(relative).collect::<PathBuf>());
             let failed = |error: io::Error| Error::file(&shown, &error);
-            let is_inside = relative.components().all(|it| matches!(it, Component::Normal(_)))
-                && (path == top || path.parent().is_some_and(|it| directories.contains_key(it)));
+            let is_inside = relative.components().all(|component| matches!(component, Component::Normal(_)))
+                && (path == top || path.parent().is_some_and(|parent| directories.contains_key(parent)));
             if !is_inside {
                 return Err(Error::failed(format!("the backup has the unsafe path {}", relative.display())));
             }

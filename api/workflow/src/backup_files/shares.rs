@@ -101,7 +101,7 @@ impl Shares {
 }
 
 fn on_share(tree: &mut Tree, order: &Order, share: ResourceId, path: &str) -> io::Result<Option<Node>> {
-    let system = order.disks.iter().position(|it| it.volume == share);
+    let system = order.disks.iter().position(|disk| disk.volume == share);
     let root =
         tree.root_of(system.ok_or_else(|| io::Error::other(format!("the backup lacks the share {share}")))?);
     tree.find(&root, Path::new(&format!("{EXPORTED}/{path}")))

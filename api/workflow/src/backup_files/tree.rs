@@ -127,7 +127,7 @@ impl Tree {
         let wanted = name.to_string_lossy().to_lowercase();
         Ok(children
             .into_iter()
-            .find(|(it, _)| it.to_string_lossy().to_lowercase() == wanted)
+            .find(|(name, _)| name.to_string_lossy().to_lowercase() == wanted)
             .map(|(_, node)| node))
     }
 }

@@ -32,7 +32,9 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
     let known = exact::columns(server, table).await?;
     for tokens in elements(printed) {
         let [first, ..] = &tokens[..] else { continue };
-        let Some(column) = known.iter().find(|it| it.name.as_bytes() == &printed[first.range.clone()]) else {
+        let Some(column) =
+            known.iter().find(|column| column.name.as_bytes() == &printed[first.range.clone()])
+        else {
             continue;
         };
         let found = Printed { table, column, text: printed, tokens };
@@ -91,7 +93,7 @@ impl Printed<'_> {
     ) -> io::Result<()> {
         let (mut is_numbered, mut has_empty_member) = (false, false);
         if matches!(self.token(1), b"enum" | b"set") {
-            let listed = self.tokens.iter().skip(3).take_while(|it| self.text[it.range.start] != b')');
+            let listed = self.tokens.iter().skip(3).take_while(|token| self.text[token.range.start] != b')');
             let listed: Vec<&Token> = listed.filter(|token| token.kind == Kind::String).collect();
             let (mut seen, edits_before) = (BTreeSet::new(), edits.len());
             for (at, member) in self.members(server, listed.len()).await?.split_terminator(',').enumerate() {

@@ -182,7 +182,7 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
     writeln!(output, "-- {}", creation(definition)).map_err(io_failed)?;
     // Cut each setting at a carriage return, which would end the SQL comment.
-    for setting in postgres_settings(definition).filter_map(|it| it.split('\r').next()) {
+    for setting in postgres_settings(definition).filter_map(|setting| setting.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
     }
     dump(&["--section=pre-data", "--section=data"])?;

@@ -178,7 +178,7 @@ impl Import<'_> {
         self.load
             .attempt
             .into_iter()
-            .flat_map(|it| (1..it.number).map(move |number| session(Attempt { number, ..it })))
+            .flat_map(|attempt| (1..attempt.number).map(move |number| session(Attempt { number, ..attempt })))
     }
 
     fn announce(&self) {
@@ -209,7 +209,9 @@ impl Import<'_> {
                 self.adopt_sort_order(&report.region)?;
             }
             let first = [
-                load.attempt.map(|it| format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(it))),
+                load.attempt.map(|attempt| {
+                    format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(attempt))
+                }),
                 load.dump.replace_data.then(|| "DROP OWNED BY CURRENT_USER".to_owned()),
                 load.attempt.map(|_| format!("CREATE SCHEMA {marker}")),
                 self.record_statement(report)?,
@@ -240,7 +242,7 @@ impl Import<'_> {
                 self.clear()?;
                 target.context.say(&format!("warning: {} was emptied to repeat the import. Any other writes since its start are only in its backups", target.login.title()));
             }
-            Some(EMPTY) if target.query(&contents)?.lines().all(|it| it == MARKER) => {}
+            Some(EMPTY) if target.query(&contents)?.lines().all(|line| line == MARKER) => {}
             Some(_) => {
                 return Err(Error::failed(format!("the import into {name} was interrupted by a failure of a server"))
                     .because(INCOMPLETE)
@@ -262,7 +264,10 @@ impl Import<'_> {
             self.adopt_sort_order(&report.region)?;
         }
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
-        let first = load.attempt.map(|it| format!("DO GET_LOCK('{}', 0);", session(it))).unwrap_or_default();
+        let first = load
+            .attempt
+            .map(|attempt| format!("DO GET_LOCK('{}', 0);", session(attempt)))
+            .unwrap_or_default();
         if is_seed { self.seed_mariadb(&first, report) } else { self.fill_mariadb(&first, report) }?;
         self.save(DONE).map_err(io_failed)?;
         Ok(if is_empty { Loaded::IntoEmpty } else { Loaded::BesideOthers })
@@ -363,14 +368,14 @@ fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -
     let mut child = target.spawn(&mut restore)?;
     let mut input = child.stdin.take().expect("its input is a pipe");
     std::thread::spawn(move || io::copy(&mut archive, &mut input));
-    let output = child.wait_with_output().ok().filter(|it| it.status.success());
+    let output = child.wait_with_output().ok().filter(|output| output.status.success());
     let output = output.ok_or_else(|| Error::failed("pg_restore cannot read the database's settings"))?;
     Ok(postgres_settings(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned).collect())
 }
 
 /// What follows `SET` in each `ALTER DATABASE … SET`.
 pub(super) fn postgres_settings(sql: &str) -> impl Iterator<Item = &str> {
-    sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1))
+    sql.lines().filter_map(|line| Some(line.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1))
 }
 
 /// Reads the database's settings from a dump's leading comments. Stops at the first statement, because row
@@ -378,8 +383,8 @@ pub(super) fn postgres_settings(sql: &str) -> impl Iterator<Item = &str> {
 fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>> {
     // Accept only a plain collation name, because MariaDB's client would also execute client commands
     // embedded in the statement.
-    let is_collation = |it: &str| {
-        it.strip_prefix("COLLATE ")
+    let is_collation = |text: &str| {
+        text.strip_prefix("COLLATE ")
             .is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
     };
     let mut settings = Vec::new();
@@ -389,8 +394,9 @@ fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>
             break;
         }
         let setting = line.strip_prefix(SETTING_COMMENT);
-        settings
-            .extend(setting.filter(|it| engine == Engine::Postgres || is_collation(it)).map(str::to_owned));
+        settings.extend(
+            setting.filter(|setting| engine == Engine::Postgres || is_collation(setting)).map(str::to_owned),
+        );
     }
     Ok(settings)
 }

@@ -202,7 +202,7 @@ pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
 /// Runs a job until it ends, or until its database has been unreachable for longer than the wait limit of `host`.
 async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
     let client = host.client().await?;
-    if host.attempt().is_some_and(|it| it.number > 1) {
+    if host.attempt().is_some_and(|attempt| attempt.number > 1) {
         // On a retry, wait for the database first. The lost server that ran the previous attempt may also
         // have hosted the database's primary.
         crate::wait::works(host, client, &client.get_resource::<Database>(&login.id, None).await?).await?;

@@ -31,7 +31,7 @@ const MARIADB_CONTENTS: &str = "SELECT 1 FROM information_schema.tables WHERE ta
     UNION SELECT 1 FROM information_schema.events WHERE event_schema = DATABASE()";
 
 pub(crate) fn is_lost_connection(message: &str) -> bool {
-    LOST_CONNECTION.iter().any(|it| message.contains(it))
+    LOST_CONNECTION.iter().any(|phrase| message.contains(phrase))
 }
 
 /// A [`DatabaseLogin`] with its defaults filled in.
@@ -70,7 +70,7 @@ impl Login {
         let is_database_stated = request.database.is_some();
         let database = request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into());
         Self {
-            project: project.map(|it| it.name),
+            project: project.map(|project| project.name),
             engine: if spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres },
             keeps_grants: spec.keeps_grants,
             has_row_security: spec.row_security.contains_key(&database),

@@ -115,7 +115,8 @@ impl Import<'_> {
             Ok(()) if status.success() && progress.is_committing => return Ok(()),
             _ if !progress.missing_extensions.is_empty() => {
                 let missing = &progress.missing_extensions;
-                let add = |it: &String| format!("scpctl db extension {name} {} --wait", quoted(it));
+                let add =
+                    |extension: &String| format!("scpctl db extension {name} {} --wait", quoted(extension));
                 Error::failed(format!(
                     "the dump needs extensions that {name} does not have: {}",
                     missing.join(", ")
@@ -212,8 +213,9 @@ impl Import<'_> {
         let mut progress = Progress::default();
         for bytes in BufReader::new(output).split(b'\n').map_while(io::Result::ok) {
             let line = String::from_utf8_lossy(&bytes);
-            let warning =
-                ["Warning (Code ", "Note (Code ", "Error (Code "].iter().find_map(|it| line.strip_prefix(it));
+            let warning = ["Warning (Code ", "Note (Code ", "Error (Code "]
+                .iter()
+                .find_map(|prefix| line.strip_prefix(prefix));
             if line == STARTED {
                 progress.has_started = true;
             } else if line == COMMITTING {
@@ -246,7 +248,7 @@ impl Import<'_> {
     /// The options that select the project and the inner database.
     fn place_flags(&self) -> String {
         let login = self.target.login;
-        let project = login.project.as_ref().filter(|it| *it != "default");
+        let project = login.project.as_ref().filter(|project| *project != "default");
         let database = Some(&login.database).filter(|_| login.is_database_stated);
         let options = [("--project", project), ("--database", database)];
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value?)))).collect()

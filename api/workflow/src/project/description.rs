@@ -127,7 +127,7 @@ pub async fn list_keypairs(client: &Client, project: &str) -> Result<Vec<v1::Key
 /// Lists a project's images, excluding those shared by other projects.
 pub async fn list_images(client: &Client, project: &str) -> Result<Vec<v1::Image>> {
     let all = collect(query(project), |query| client.list_images(query)).await?;
-    Ok(all.into_iter().filter(|it| it.project.id == project).collect())
+    Ok(all.into_iter().filter(|image| image.project.id == project).collect())
 }
 
 fn remove<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
@@ -150,22 +150,22 @@ fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> R
 }
 
 fn names<T>(all: &[Resource<T>]) -> impl Iterator<Item = &String> {
-    all.iter().map(|it| &it.name)
+    all.iter().map(|resource| &resource.name)
 }
 
 impl Description {
     pub async fn read(client: &Client, project: v1::Project, parts: &v1::ProjectExport) -> Result<Self> {
         let id = &project.id.clone();
         let volumes = list::<v1::Volume>(client, id).await?;
-        let (shares, volumes) = volumes.into_iter().partition(|it| it.spec.share.is_some());
+        let (shares, volumes) = volumes.into_iter().partition(|volume| volume.spec.share.is_some());
         // Skip the network ports of application instances, because they are created and deleted with the instances.
         let mut ports = list::<v1::Port>(client, id).await?;
-        ports.retain(|it| it.spec.app.is_none());
+        ports.retain(|port| port.spec.app.is_none());
         let apps = list::<v1::App>(client, id).await?;
         let load_balancers = list::<v1::LoadBalancer>(client, id).await?;
-        let is_restricted = apps.iter().any(|it| it.spec.staff_only.is_some())
-            || load_balancers.iter().any(|it| it.spec.staff_only.is_some());
-        let format = if load_balancers.iter().any(|it| it.spec.allow.is_some()) {
+        let is_restricted = apps.iter().any(|app| app.spec.staff_only.is_some())
+            || load_balancers.iter().any(|balancer| balancer.spec.staff_only.is_some());
+        let format = if load_balancers.iter().any(|balancer| balancer.spec.allow.is_some()) {
             SOURCES_FORMAT
         } else if is_restricted {
             STAFF_ONLY_FORMAT
@@ -202,7 +202,7 @@ impl Description {
         check_names("project", [&self.project.name])?;
         check_names("department", [&self.project.department.name])?;
         check_names("user", self.roles.keys())?;
-        check_names("keypair", self.keypairs.iter().map(|it| &it.name))?;
+        check_names("keypair", self.keypairs.iter().map(|keypair| &keypair.name))?;
         check_names("network", names(&self.networks))?;
         check_names("subnet", names(&self.subnets))?;
         check_names("router", names(&self.routers))?;
@@ -210,26 +210,26 @@ impl Description {
         check_names("port", names(&self.ports))?;
         check_names("floating IP", names(&self.floating_ips))?;
         check_names("server group", names(&self.server_groups))?;
-        check_names("image", self.images.iter().map(|it| &it.name))?;
+        check_names("image", self.images.iter().map(|image| &image.name))?;
         check_names("volume", names(&self.volumes).chain(names(&self.shares)))?;
         check_names("database", names(&self.databases))?;
-        for it in &self.databases {
-            check_names("database", &it.spec.databases)?;
-            check_names("database user", &it.spec.users)?;
+        for database in &self.databases {
+            check_names("database", &database.spec.databases)?;
+            check_names("database user", &database.spec.users)?;
         }
-        check_names("VM", self.vms.iter().map(|it| &it.name))?;
+        check_names("VM", self.vms.iter().map(|vm| &vm.name))?;
         check_names("application", names(&self.apps))?;
         check_names("load balancer", names(&self.load_balancers))
     }
 
     pub fn items(&self) -> Vec<Item<'_>> {
         let mut items = Vec::new();
-        for it in &self.apps {
-            items.push(Item::Package(it));
-            items.extend(it.spec.program.needs_build.then_some(Item::Built(it)));
+        for app in &self.apps {
+            items.push(Item::Package(app));
+            items.extend(app.spec.program.needs_build.then_some(Item::Built(app)));
         }
-        for it in &self.databases {
-            items.extend(it.spec.databases.iter().map(|inner| Item::Dump(it, inner)));
+        for database in &self.databases {
+            items.extend(database.spec.databases.iter().map(|inner| Item::Dump(database, inner)));
         }
         items.extend(self.shares.iter().map(Item::Share));
         items.extend(self.volumes.iter().map(Item::Volume));
@@ -258,44 +258,54 @@ impl Description {
 
     /// The exported volumes of a VM, in the guest's order. `None` if its boot volume is not exported.
     pub fn disks_of(&self, vm: &v1::Vm) -> Option<Vec<&Resource<v1::Volume>>> {
-        let disks = vm.volumes.iter().filter_map(|disk| self.volumes.iter().find(|it| it.id == disk.id));
-        Some(disks.collect::<Vec<_>>()).filter(|disks| disks.first().is_some_and(|it| it.spec.boots))
+        let disks =
+            vm.volumes.iter().filter_map(|disk| self.volumes.iter().find(|volume| volume.id == disk.id));
+        Some(disks.collect::<Vec<_>>()).filter(|disks| disks.first().is_some_and(|disk| disk.spec.boots))
     }
 
     /// The ports of a VM, in the guest's order.
     pub fn ports_of(&self, vm: &v1::Vm) -> Vec<&Resource<v1::Port>> {
-        let own = self.ports.iter().filter(|it| it.spec.vm.as_ref().is_some_and(|it| it.id == vm.id));
-        let mut ports: Vec<_> = own.filter(|it| self.has_network(&it.spec.network)).collect();
-        ports.sort_by_key(|it| (it.spec.mac != vm.mac, &it.id));
+        let own = self
+            .ports
+            .iter()
+            .filter(|port| port.spec.vm.as_ref().is_some_and(|attached| attached.id == vm.id));
+        let mut ports: Vec<_> = own.filter(|port| self.has_network(&port.spec.network)).collect();
+        ports.sort_by_key(|port| (port.spec.mac != vm.mac, &port.id));
         ports
     }
 
     /// Whether the network can be imported. One that is bridged to a LAN of the exporting city cannot.
     pub fn has_network(&self, network: &v1::Reference) -> bool {
-        self.networks.iter().any(|it| it.name == network.name && it.spec.external_network.is_none())
+        self.networks.iter().any(|other| other.name == network.name && other.spec.external_network.is_none())
     }
 
     /// Removes the objects that have no data yet, and lists them with everything else that the export omits.
     pub async fn note_omissions(&mut self, client: &Client) -> Result<()> {
         let (id, notes) = (&self.project.id, &mut self.not_exported);
-        for it in self.images.extract_if(.., |it| it.pending.is_some()) {
+        for it in self.images.extract_if(.., |image| image.pending.is_some()) {
             notes.push(format!("image {}: it has no data", it.name));
         }
-        let is_unreleased = |it: &v1::App| it.release.is_none() && it.next_release.is_none();
-        for it in self.apps.extract_if(.., |it| is_unreleased(&it.spec)) {
+        let is_unreleased = |app: &v1::App| app.release.is_none() && app.next_release.is_none();
+        for it in self.apps.extract_if(.., |app| is_unreleased(&app.spec)) {
             notes.push(format!("app {}: it has no live release", it.name));
         }
-        for it in &self.apps {
-            notes.push(format!("app {}: its logs, and its releases other than the live one", it.name));
+        for app in &self.apps {
+            notes.push(format!("app {}: its logs, and its releases other than the live one", app.name));
         }
-        for it in &self.databases {
-            notes.push(format!("database {}: its backups, its log, and the passwords of its users", it.name));
+        for database in &self.databases {
+            notes.push(format!(
+                "database {}: its backups, its log, and the passwords of its users",
+                database.name
+            ));
         }
         for vm in &self.vms {
             notes.push(vm_omissions(vm, &self.volumes));
         }
-        for it in list::<v1::Certificate>(client, id).await? {
-            notes.push(format!("certificate of {}: private keys do not leave the city", it.spec.host));
+        for certificate in list::<v1::Certificate>(client, id).await? {
+            notes.push(format!(
+                "certificate of {}: private keys do not leave the city",
+                certificate.spec.host
+            ));
         }
         for it in list::<v1::BackupSchedule>(client, id).await? {
             notes.push(format!("backup schedule {}, and its backups in {}", it.name, it.spec.folder));
@@ -303,8 +313,8 @@ impl Description {
         for it in list::<v1::IscsiExport>(client, id).await? {
             notes.push(format!("iSCSI export {} of volume {}", it.name, it.spec.volume.name));
         }
-        for it in collect(query(id), |query| client.list_trash(query)).await? {
-            notes.push(format!("{} {}: it is in the trash", it.kind, it.name));
+        for entry in collect(query(id), |query| client.list_trash(query)).await? {
+            notes.push(format!("{} {}: it is in the trash", entry.kind, entry.name));
         }
         notes.push("users' passwords, second factors and API tokens".into());
         notes.push(format!(
@@ -317,7 +327,7 @@ impl Description {
     /// Fails if an application has a release that is not live yet. The export would otherwise combine the
     /// live release's package with the newer release's settings.
     pub fn require_settled(&self) -> Result<()> {
-        let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
+        let Some(it) = self.apps.iter().find(|app| app.spec.next_release.is_some()) else { return Ok(()) };
         let (name, project) = (&it.name, &self.project.name);
         Err(Error::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
             .remedy(format!(
@@ -327,7 +337,8 @@ impl Description {
 }
 
 fn vm_omissions(vm: &v1::Vm, volumes: &[Resource<v1::Volume>]) -> String {
-    let is_boot_disk = |disk: &v1::Reference| volumes.iter().any(|it| it.id == disk.id && it.spec.boots);
+    let is_boot_disk =
+        |disk: &v1::Reference| volumes.iter().any(|volume| volume.id == disk.id && volume.spec.boots);
     let lacks = [
         (!vm.volumes.iter().any(is_boot_disk), "the disk that it boots from, which is ephemeral or left out"),
         (vm.hardware.tpm, "the keys in its TPM"),

@@ -33,7 +33,7 @@ pub struct ProjectDump {
 pub(crate) async fn run(request: &ProjectDump, host: &dyn Host) -> Result<Outcome> {
     // Make the database user's name unique with the operation's id. An operation from an interrupted export
     // may still be running, with its own database user.
-    let suffix = host.attempt().map(|it| format!("-{:08x}", it.operation.as_u128() as u32));
+    let suffix = host.attempt().map(|attempt| format!("-{:08x}", attempt.operation.as_u128() as u32));
     let name = format!("{}{}", request.user, suffix.unwrap_or_default());
     let (client, user) = (host.client().await?, DatabaseUser { name, password: new_password() });
     let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };

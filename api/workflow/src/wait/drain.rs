@@ -42,8 +42,8 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
     let events = client.list_events(&query).await?.items;
     let forced: Vec<&str> = {
         let of_drain = events.iter().rev().take_while(|event| event.kind != "node_drain_started");
-        let forced = of_drain.filter(|it| it.kind == "vm_forced_off");
-        forced.filter_map(|it| it.details.get("vm")?.as_str()).collect()
+        let forced = of_drain.filter(|event| event.kind == "vm_forced_off");
+        forced.filter_map(|event| event.details.get("vm")?.as_str()).collect()
     };
     for id in forced {
         // Fall back to the id, because an operator may not be allowed to see the names of tenants' VMs.

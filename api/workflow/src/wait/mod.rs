@@ -65,24 +65,32 @@ async fn await_database(
     awaited: Awaited,
 ) -> Result<v1::Resource<v1::Database>> {
     let refusal = |database: &v1::Database| {
-        let mut messages = database.members.iter().filter_map(|it| it.message.clone());
+        let mut messages = database.members.iter().filter_map(|member| member.message.clone());
         let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
         messages.find(|message| message.starts_with("the restore is refused")).or_else(unbuilt)
     };
-    if client.get_resource::<v1::Database>(id, None).await.is_ok_and(|it| it.spec.awaited_runtime.is_some()) {
+    if client
+        .get_resource::<v1::Database>(id, None)
+        .await
+        .is_ok_and(|database| database.spec.awaited_runtime.is_some())
+    {
         host.extend_wait(SLOW_WORK_S);
     }
     let started = Instant::now();
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
-        let phases = database.spec.members.iter().map(|it| {
+        let phases = database.spec.members.iter().map(|member| {
             // The driver reports a replica that starts before its primary as failing. That is normal here, so
             // describe the replica as waiting instead.
-            if it.message.as_deref().is_some_and(|text| text.contains("it waits for the primary to answer")) {
-                return format!("{} waits for the primary to answer", it.node.name);
+            if member
+                .message
+                .as_deref()
+                .is_some_and(|text| text.contains("it waits for the primary to answer"))
+            {
+                return format!("{} waits for the primary to answer", member.node.name);
             }
-            let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-            format!("{} is {}{message}", it.node.name, it.phase)
+            let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+            format!("{} is {}{message}", member.node.name, member.phase)
         });
         let phases: Vec<String> = phases.collect();
         let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };

@@ -53,7 +53,9 @@ pub(super) async fn problem(
 /// as working, because it may never write to its disk.
 pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<Option<String>> {
     match problem(host, client, "vms", id).await.map_err(Error::from) {
-        Ok(found) => Ok(found.filter(|it| it.state != ServiceState::Starting).map(|it| it.reason)),
+        Ok(found) => {
+            Ok(found.filter(|found| found.state != ServiceState::Starting).map(|found| found.reason))
+        }
         Err(error) if error.exit == Exit::Unavailable => Ok(Some(error.what)),
         Err(error) => Err(error),
     }

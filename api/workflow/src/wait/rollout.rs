@@ -34,50 +34,53 @@ enum Verdict {
 }
 
 /// The web instances of the live release that are not being removed.
-fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
-    it.instances.iter().filter(|instance| {
-        Some(instance.release) == it.release
+fn serving(app: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
+    app.instances.iter().filter(|instance| {
+        Some(instance.release) == app.release
             && instance.name.starts_with("web")
             && instance.phase != "draining"
     })
 }
 
-pub fn healthy(it: &v1::App) -> usize {
-    serving(it).filter(|instance| matches!(instance.phase.as_str(), "healthy" | "degraded")).count()
+pub fn healthy(app: &v1::App) -> usize {
+    serving(app).filter(|instance| matches!(instance.phase.as_str(), "healthy" | "degraded")).count()
 }
 
-pub fn instance(it: &v1::AppInstance) -> String {
-    let load = it.load.as_ref().map(|load| format!(", {load} load")).unwrap_or_default();
-    let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    format!("{} of release {} on {}: {}{load}{message}", it.name, it.release, it.node.name, it.phase)
+pub fn instance(instance: &v1::AppInstance) -> String {
+    let load = instance.load.as_ref().map(|load| format!(", {load} load")).unwrap_or_default();
+    let message = instance.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    format!(
+        "{} of release {} on {}: {}{load}{message}",
+        instance.name, instance.release, instance.node.name, instance.phase
+    )
 }
 
 /// Judges the state of a rollout. `release` is the one that the change has created.
-fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
+fn judge(app: &v1::App, release: Option<u64>) -> Verdict {
     let Some(number) = release else {
-        let wanted = usize::from(it.wanted_instances);
-        return match it.phase {
+        let wanted = usize::from(app.wanted_instances);
+        return match app.phase {
             AppPhase::Stopped => Verdict::Reached,
-            AppPhase::Running if serving(it).count() == wanted => Verdict::Reached,
-            AppPhase::Failed => Verdict::Hopeless(it.message.clone().unwrap_or("no release works".into())),
+            AppPhase::Running if serving(app).count() == wanted => Verdict::Reached,
+            AppPhase::Failed => Verdict::Hopeless(app.message.clone().unwrap_or("no release works".into())),
             AppPhase::Stopping => Verdict::Waiting("stopping".into()),
-            _ => Verdict::Waiting(health(it)),
+            _ => Verdict::Waiting(health(app)),
         };
     };
-    let Some(found) = it.releases.iter().find(|it| it.number == number) else {
+    let Some(found) = app.releases.iter().find(|release| release.number == number) else {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
     match found.phase.as_str() {
         // The release is live, but wait for its remaining instances. If no older release is serving, a
         // release goes live as soon as its first instance is healthy.
-        "live" if is_completing(it) => Verdict::Waiting(health(it)),
+        "live" if is_completing(app) => Verdict::Waiting(health(app)),
         "live" | "retired" => Verdict::Reached,
         "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
         "cancelled" => Verdict::Hopeless("a later change has cancelled it".into()),
-        _ if matches!(it.phase, AppPhase::Stopped | AppPhase::Stopping) => {
+        _ if matches!(app.phase, AppPhase::Stopped | AppPhase::Stopping) => {
             Verdict::Hopeless("the application was stopped meanwhile".into())
         }
-        phase => Verdict::Waiting(match &it.awaited_runtime {
+        phase => Verdict::Waiting(match &app.awaited_runtime {
             Some(runtime) => {
                 format!("the city builds {runtime} from Debian's packages, which takes some minutes once")
             }
@@ -87,13 +90,13 @@ fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
 }
 
 /// Whether further instances of the live release are starting, and none has failed.
-fn is_completing(it: &v1::App) -> bool {
-    let is_starting = serving(it).any(|instance| instance.phase == "starting");
-    is_starting && it.phase == AppPhase::Degraded && it.message.is_none()
+fn is_completing(app: &v1::App) -> bool {
+    let is_starting = serving(app).any(|instance| instance.phase == "starting");
+    is_starting && app.phase == AppPhase::Degraded && app.message.is_none()
 }
 
-fn health(it: &v1::App) -> String {
-    format!("{} of {} instances are healthy", healthy(it), it.wanted_instances)
+fn health(app: &v1::App) -> String {
+    format!("{} of {} instances are healthy", healthy(app), app.wanted_instances)
 }
 
 /// Waits for the rollout of a change. `changed` is the application as the change returned it. Returns the
@@ -116,7 +119,8 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
         };
         progress.print(&now, &verdict).await;
         // Do not time out during a build or a release command: the city itself ends those if they hang.
-        let is_preparing = |it: &v1::AppInstance| ["build", "stage", "release"].contains(&it.name.as_str());
+        let is_preparing =
+            |instance: &v1::AppInstance| ["build", "stage", "release"].contains(&instance.name.as_str());
         if outage.is_none()
             && (now.spec.awaited_runtime.is_some() || now.spec.instances.iter().any(is_preparing))
         {
@@ -163,7 +167,8 @@ fn warn_if_degraded(now: &Application, host: &dyn Host) {
 
 async fn failure(now: &Application, release: Option<u64>, why: String, client: &Client) -> Error {
     let name = &now.name;
-    let what = release.map_or(format!("{name} does not run"), |it| format!("release {it} of {name} failed"));
+    let what = release
+        .map_or(format!("{name} does not run"), |release| format!("release {release} of {name} failed"));
     let mut error = Error::failed(match now.spec.release {
         Some(live) if healthy(&now.spec) > 0 => format!("{what}; release {live} keeps serving"),
         Some(live) if now.spec.persistent_share.is_some() => format!("{what}; release {live} starts again"),
@@ -197,10 +202,15 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
 }
 
 /// The error for a wait that ended because no node is feasible.
-fn unplaceable(what: String, it: &v1::CopiesExplanation) -> Error {
-    let mut error = Error::new(Exit::Refused, "unplaceable", what).because(&it.summary);
-    error.why.extend(it.nodes.iter().filter_map(|it| Some(format!("{} {}", it.node.name, it.why.as_ref()?))));
-    Error { remedy: it.remedy.clone(), ..error }
+fn unplaceable(what: String, explanation: &v1::CopiesExplanation) -> Error {
+    let mut error = Error::new(Exit::Refused, "unplaceable", what).because(&explanation.summary);
+    error.why.extend(
+        explanation
+            .nodes
+            .iter()
+            .filter_map(|node| Some(format!("{} {}", node.node.name, node.why.as_ref()?))),
+    );
+    Error { remedy: explanation.remedy.clone(), ..error }
 }
 
 struct Progress<'a> {
@@ -231,8 +241,9 @@ impl<'a> Progress<'a> {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
             return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));
         }
-        let release = now.spec.releases.iter().find(|it| Some(it.number) == self.release);
-        let is_preparing = release.is_some_and(|it| matches!(it.phase.as_str(), "building" | "preparing"));
+        let release = now.spec.releases.iter().find(|release| Some(release.number) == self.release);
+        let is_preparing =
+            release.is_some_and(|release| matches!(release.phase.as_str(), "building" | "preparing"));
         if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
             // Ignore errors in reading the log, because the rollout does not depend on it.
             let lines = self.tail.next(self.host).await.unwrap_or_default();
@@ -254,7 +265,7 @@ impl<'a> Progress<'a> {
             self.host.say(format!("{}: {what}", now.name));
             self.said.clone_from(what);
         }
-        for it in now.spec.instances.iter().filter(|it| Some(it.release) == self.release) {
+        for it in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
             if self.phases.insert(it.epoch, it.phase.clone()).as_ref() != Some(&it.phase) {
                 self.host.say(format!("  {}", instance(it)));
             }
@@ -265,7 +276,7 @@ impl<'a> Progress<'a> {
     async fn check_placement(&mut self, now: &Application, client: &Client) -> Result<()> {
         // One placed instance is enough: the release then goes live with as many instances as fit.
         if now.spec.awaited_runtime.is_some()
-            || now.spec.instances.iter().any(|it| Some(it.release) == self.release)
+            || now.spec.instances.iter().any(|instance| Some(instance.release) == self.release)
         {
             self.placeable_at = Instant::now();
             return Ok(());
@@ -275,7 +286,9 @@ impl<'a> Progress<'a> {
         }
         self.explained_at = Instant::now();
         let explanation = client.explain_copies::<v1::App>(&now.id, None).await.ok();
-        match explanation.filter(|it| it.remedy.is_some() && !it.nodes.iter().any(|node| node.feasible)) {
+        match explanation.filter(|explanation| {
+            explanation.remedy.is_some() && !explanation.nodes.iter().any(|node| node.feasible)
+        }) {
             None => self.placeable_at = Instant::now(),
             Some(explanation) if self.placeable_at.elapsed() >= UNPLACEABLE_FOR => {
                 let what = format!("no node can take an instance of {}", now.name);
@@ -286,7 +299,11 @@ impl<'a> Progress<'a> {
                     None => "the rollout continues in the background when one can".into(),
                 };
                 let mut error = unplaceable(what, &explanation).because(outlook);
-                if explanation.nodes.iter().filter_map(|it| it.why.as_ref()).any(|why| why.contains("memory"))
+                if explanation
+                    .nodes
+                    .iter()
+                    .filter_map(|node| node.why.as_ref())
+                    .any(|why| why.contains("memory"))
                 {
                     error = error
                         .because(format!("to request less: scpctl app scale {} --memory SIZE", now.name));

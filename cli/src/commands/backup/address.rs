@@ -46,21 +46,22 @@ pub fn location(url: &str) -> Result<TargetLocation> {
 impl TargetLogin {
     /// Builds a backup target's address from the command-line options alone, without prompting for missing credentials.
     pub fn given(&self, url: Option<&str>, app: &App) -> Result<BackupTargetAddress> {
-        let text = |file: Option<&Path>| file.map(|it| files::text(it, FILE_BYTES_MAX)).transpose();
-        let url = url.map(location).transpose()?.map(|it| it.url());
+        let text = |file: Option<&Path>| file.map(|file| files::text(file, FILE_BYTES_MAX)).transpose();
+        let url = url.map(location).transpose()?.map(|location| location.url());
         let keys = text(self.credentials_file.as_deref())?;
         let password =
-            self.password_file.as_deref().map(|it| terminal::password("Password", Some(it), app.out));
-        let host_keys = self.host_key.iter().flat_map(|it| it.split('\n')).filter(|it| !it.starts_with('#'));
+            self.password_file.as_deref().map(|path| terminal::password("Password", Some(path), app.out));
+        let host_keys =
+            self.host_key.iter().flat_map(|keys| keys.split('\n')).filter(|line| !line.starts_with('#'));
         Ok(BackupTargetAddress {
             url,
             host_keys: host_keys.map(str::to_owned).collect(),
             password: password.transpose()?,
             ssh_key: text(self.ssh_key.as_deref())?,
-            ca: self.ca.as_deref().map(|it| files::certificates(it, FILE_BYTES_MAX)).transpose()?,
+            ca: self.ca.as_deref().map(|path| files::certificates(path, FILE_BYTES_MAX)).transpose()?,
             region: self.region.clone(),
-            access_key: keys.as_deref().map(|it| variable(it, ACCESS_KEY)).transpose()?,
-            secret_key: keys.as_deref().map(|it| variable(it, SECRET_KEY)).transpose()?,
+            access_key: keys.as_deref().map(|credentials| variable(credentials, ACCESS_KEY)).transpose()?,
+            secret_key: keys.as_deref().map(|credentials| variable(credentials, SECRET_KEY)).transpose()?,
         })
     }
 

@@ -46,14 +46,14 @@ pub(super) async fn list(order: &List, app: &App) -> Result<()> {
     let (client, services) = (app.client().await?, services(order, app).await?);
     if let Some(name) = &order.name {
         let older = beside(&services, volumes::list(name, app).await, app)?;
-        if older.is_empty() && services.iter().all(|it| it.restore_points.is_empty()) {
+        if older.is_empty() && services.iter().all(|service| service.restore_points.is_empty()) {
             app.out.talk(format!("There is no backup of {name} yet. Who has some: scpctl backup list"));
         }
         return print(&older, volumes::rows, &services, app);
     }
     let query = order.label.of(app.list_query(order.all_projects));
     let page = |query| client.list_resources::<BackupSchedule>(query);
-    let schedules = beside(&services, app.all(query, page, |it| &it.name).await, app)?;
+    let schedules = beside(&services, app.all(query, page, |service| &service.name).await, app)?;
     if schedules.is_empty() && services.is_empty() && order.label.selector.is_none() {
         app.out.talk("There is no backup schedule yet, and no service in a target. Start here: scpctl backup target add --help");
     }
@@ -99,30 +99,30 @@ fn print<T: Serialize>(
     app: &App,
 ) -> Result<()> {
     if services.is_empty() {
-        return app.out.data(&older, |it| rows(it));
+        return app.out.data(&older, |older| rows(older));
     }
     let all: Vec<_> = older.iter().map(|it| json!(it)).chain(services.iter().map(|it| json!(it))).collect();
     let mut tables = vec![service_rows(services)];
-    tables.extend(services.iter().filter(|it| !it.restore_points.is_empty()).map(point_rows));
+    tables.extend(services.iter().filter(|service| !service.restore_points.is_empty()).map(point_rows));
     tables.extend((!older.is_empty()).then(|| rows(older)));
     app.out.data(&all, |_| tables.join("\n"))
 }
 
 fn service_rows(services: &[ServiceBackups]) -> String {
-    let rows = services.iter().map(|it| {
-        let note = match (&it.failure, &it.proof_failure) {
-            _ if it.deleted => format!("deleted; id {}", it.id),
+    let rows = services.iter().map(|service| {
+        let note = match (&service.failure, &service.proof_failure) {
+            _ if service.deleted => format!("deleted; id {}", service.id),
             (Some(why), _) => format!("backup failed: {why}"),
             (None, Some(why)) => format!("test restore failed: {why}"),
             (None, None) => String::new(),
         };
         [
-            it.kind.clone(),
-            it.name.clone(),
-            it.project.name.clone(),
-            it.last_backup.as_ref().map_or_else(|| "never".into(), |it| it.at.to_string()),
-            it.proven_at.map_or_else(|| "never".into(), |at| at.to_string()),
-            it.proof_duration_ms.map(duration_ms).unwrap_or_default(),
+            service.kind.clone(),
+            service.name.clone(),
+            service.project.name.clone(),
+            service.last_backup.as_ref().map_or_else(|| "never".into(), |backup| backup.at.to_string()),
+            service.proven_at.map_or_else(|| "never".into(), |at| at.to_string()),
+            service.proof_duration_ms.map(duration_ms).unwrap_or_default(),
             note,
         ]
     });
@@ -130,14 +130,14 @@ fn service_rows(services: &[ServiceBackups]) -> String {
 }
 
 fn point_rows(service: &ServiceBackups) -> String {
-    let rows = service.restore_points.iter().map(|it| {
+    let rows = service.restore_points.iter().map(|point| {
         [
-            it.from.map_or_else(|| it.at.to_string(), |from| format!("{from} to {}", it.at)),
-            it.target.clone(),
-            bytes(it.data_bytes),
-            bytes(it.added_bytes),
-            it.snapshot.chars().take(8).collect(),
-            it.consistency.map(vm_snapshot::consistency).unwrap_or_default().to_owned(),
+            point.from.map_or_else(|| point.at.to_string(), |from| format!("{from} to {}", point.at)),
+            point.target.clone(),
+            bytes(point.data_bytes),
+            bytes(point.added_bytes),
+            point.snapshot.chars().take(8).collect(),
+            point.consistency.map(vm_snapshot::consistency).unwrap_or_default().to_owned(),
         ]
     });
     let rows = table(["RESTORE POINT", "TARGET", "DATA", "ADDED", "SNAPSHOT", "CONSISTENCY"], rows);
@@ -155,5 +155,6 @@ pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
     };
     let forgotten = client.forget_backups(&request).await?;
     app.out.talk("Data that is locked, or in the backup of another object, stays until it expires.");
-    app.out.data(&forgotten, |it| format!("Snapshots that are being deleted: {}\n", it.snapshots))
+    app.out
+        .data(&forgotten, |forgotten| format!("Snapshots that are being deleted: {}\n", forgotten.snapshots))
 }

@@ -121,7 +121,7 @@ impl Settings {
     fn request(&self, address: BackupTargetAddress) -> BackupTargetSet {
         BackupTargetSet {
             address,
-            keep: self.keep.map(|it| it.to_string()),
+            keep: self.keep.map(|keep| keep.to_string()),
             every_s: self.every,
             at_minute: self.at.map(|at| minute_of_week(at.0)),
             country: self.country.clone(),
@@ -177,7 +177,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             Ok(())
         }
         Command::Password { name } => {
-            app.out.data(&client.backup_password(name).await?, |it| format!("{}\n", it.password))
+            app.out.data(&client.backup_password(name).await?, |answer| format!("{}\n", answer.password))
         }
     }
 }
@@ -187,7 +187,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 async fn await_deletions(name: &str, app: &App) -> Result<()> {
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
-    let settled = |it: BackupTarget| match it.deleting > 0 && it.removal_losses.is_empty() {
+    let settled = |target: BackupTarget| match target.deleting > 0 && target.removal_losses.is_empty() {
         true => Err("deleting forgotten and expired backups".to_owned()),
         false => Ok(()),
     };
@@ -197,7 +197,7 @@ async fn await_deletions(name: &str, app: &App) -> Result<()> {
 
 fn tested(result: BackupTargetResult) -> std::result::Result<(BackupTarget, Option<String>), String> {
     let BackupTargetResult { target, password, .. } = result;
-    target.map(|it| (it, password)).ok_or_else(|| "testing the location".into())
+    target.map(|target| (target, password)).ok_or_else(|| "testing the location".into())
 }
 
 #[derive(serde::Serialize)]
@@ -213,8 +213,12 @@ async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
     let poll = async || client.add_backup_target(name, request).await.map(tested);
     let (target, password) = wait::until(app, name, "repeat the command", poll).await?;
     let added = Added { target, password };
-    app.out.data(&added, |it| {
-        fields(details(&it.target).into_iter().chain(it.password.clone().map(|it| ("password", it))))
+    app.out.data(&added, |added| {
+        fields(
+            details(&added.target)
+                .into_iter()
+                .chain(added.password.clone().map(|password| ("password", password))),
+        )
     })?;
     app.out.talk(format!(
         "Keep the recovery code and the password outside the server room. The code rebuilds the city; with the password, restic \
@@ -250,7 +254,7 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     let started_at = advanced_at;
     while target.run.requested > 0 {
         if target.run.blocked == target.run.requested && advanced_at.elapsed() >= REACHED_WITHIN {
-            let errors = target.servers.iter().find_map(|it| it.error.clone());
+            let errors = target.servers.iter().find_map(|server| server.error.clone());
             let why = errors.unwrap_or_else(|| "no server that may see their data reaches the target".into());
             let what = format!("{} of {} items cannot be backed up", target.run.blocked, target.run.items);
             return Err(CliError::failed(what).because(why).remedy(remedy));
@@ -278,8 +282,11 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
             .because(failures.join("; "))
             .remedy(format!("fix that, then: scpctl backup target run {name} --wait")));
     }
-    let lost = target.run.skipped.iter().map(|it| format!("{it} ({SKIPPED})"));
-    let left_out = target.left_out.iter().map(|it| format!("project {} ({})", it.project.name, it.why));
+    let lost = target.run.skipped.iter().map(|skipped| format!("{skipped} ({SKIPPED})"));
+    let left_out = target
+        .left_out
+        .iter()
+        .map(|left_out| format!("project {} ({})", left_out.project.name, left_out.why));
     let missing = lost.chain(left_out).collect::<Vec<_>>().join(", ");
     app.out.talk(match missing.is_empty() {
         true => format!("The backup to {name} is complete. See it: scpctl backup list"),
@@ -289,9 +296,9 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
 }
 
 fn activity(run: &BackupTargetRun) -> String {
-    let items = run.progress.iter().map(|it| match it.total_bytes {
-        0 => format!("; {}", it.item),
-        total => format!("; {}: {} of {}", it.item, bytes(it.done_bytes), bytes(total)),
+    let items = run.progress.iter().map(|progress| match progress.total_bytes {
+        0 => format!("; {}", progress.item),
+        total => format!("; {}: {} of {}", progress.item, bytes(progress.done_bytes), bytes(total)),
     });
     format!("{} of {} items are due{}", run.pending, run.items, items.collect::<String>())
 }
@@ -313,20 +320,20 @@ fn last_run(target: &BackupTarget) -> String {
 }
 
 fn rows(list: &BackupTargetList) -> String {
-    let rows = list.items.iter().map(|it| {
-        let protection = match it.protection {
+    let rows = list.items.iter().map(|target| {
+        let protection = match target.protection {
             BackupProtection::OwnDisk => "none",
             BackupProtection::Deletable => "deletable",
             BackupProtection::Locked => "locked",
         };
         [
-            it.name.clone(),
-            it.url.clone(),
-            duration(it.every_s),
-            it.keep.clone(),
+            target.name.clone(),
+            target.url.clone(),
+            duration(target.every_s),
+            target.keep.clone(),
             protection.into(),
-            last_run(it),
-            state(it),
+            last_run(target),
+            state(target),
         ]
     });
     table(["NAME", "URL", "EVERY", "KEEPS", "PROTECTION", "LAST RUN", "STATE"], rows)
@@ -345,20 +352,25 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
         ("state", target.hold.clone().unwrap_or_else(|| state(target))),
     ];
     rows.extend(target.directory.clone().map(|directory| ("directory", directory)));
-    rows.extend(target.host_keys.iter().map(|it| ("host key", it.clone())));
+    rows.extend(target.host_keys.iter().map(|key| ("host key", key.clone())));
     for server in &target.servers {
         rows.push((
             "server",
             format!("{}: {}", server.node.name, server.error.as_deref().unwrap_or("reaches it")),
         ));
     }
-    rows.extend(target.left_out.iter().map(|it| ("left out", format!("{}: {}", it.project.name, it.why))));
+    rows.extend(
+        target
+            .left_out
+            .iter()
+            .map(|left_out| ("left out", format!("{}: {}", left_out.project.name, left_out.why))),
+    );
     if !target.saves_audit_log {
         rows.push(("left out", "the audit log, as far as it may name a project that is left out".into()));
     }
-    rows.extend(target.run.skipped.iter().map(|it| ("skipped", format!("{it}: {SKIPPED}"))));
-    rows.extend(target.run.failures.iter().map(|it| ("failed", it.clone())));
-    rows.extend(target.warnings.iter().map(|it| ("warning", it.clone())));
+    rows.extend(target.run.skipped.iter().map(|skipped| ("skipped", format!("{skipped}: {SKIPPED}"))));
+    rows.extend(target.run.failures.iter().map(|failure| ("failed", failure.clone())));
+    rows.extend(target.warnings.iter().map(|warning| ("warning", warning.clone())));
     rows
 }
 

@@ -137,8 +137,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Show { city, hosted, to } => {
             let list = client.list_vaults().await?;
-            let is_only_hosted = list.hosted.iter().any(|it| it.city == *city)
-                && list.vaults.iter().all(|it| it.partner != *city);
+            let is_only_hosted = list.hosted.iter().any(|vault| vault.city == *city)
+                && list.vaults.iter().all(|vault| vault.partner != *city);
             let client = app.slow_client().await?;
             let contents = match *hosted || is_only_hosted {
                 true => client.hosted_vault_contents(city, to.query()).await?,
@@ -204,13 +204,14 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
         return app.out.data(&vault, show);
     }
     let done = wait::until(app, &partner, "scpctl backup vault list", async || {
-        let vault = client.list_vaults().await?.vaults.into_iter().find(|it| it.partner == partner);
-        let is_due = |it: &Vault| if work == Work::Backup { it.backup_requested } else { it.restore_due };
+        let vault = client.list_vaults().await?.vaults.into_iter().find(|vault| vault.partner == partner);
+        let is_due =
+            |vault: &Vault| if work == Work::Backup { vault.backup_requested } else { vault.restore_due };
         Ok(if vault.as_ref().is_some_and(is_due) { Err(format!("the {noun} is running")) } else { Ok(vault) })
     });
     let done = done.await?.ok_or_else(|| CliError::failed(format!("the vault in {partner} was removed")))?;
     let last = if work == Work::Backup { &done.last_backup } else { &done.last_restore };
-    let Some(last) = last.as_ref().filter(|it| it.failed > 0) else { return app.out.data(&done, show) };
+    let Some(last) = last.as_ref().filter(|run| run.failed > 0) else { return app.out.data(&done, show) };
     let again = match work {
         Work::Backup => format!("scpctl backup vault run {partner} --wait"),
         Work::Restore => {
@@ -244,15 +245,20 @@ fn show(vault: &Vault) -> String {
         ("classes", vault.classes.join(", ")),
         ("complete", vault.complete_at.map_or_else(|| "never".into(), |at| at.to_string())),
     ];
-    rows.extend(vault.left_out.iter().map(|it| ("left out", format!("{}: {}", it.project.name, it.why))));
+    rows.extend(
+        vault
+            .left_out
+            .iter()
+            .map(|left_out| ("left out", format!("{}: {}", left_out.project.name, left_out.why))),
+    );
     let runs = [
         ("backup", vault.backup_due, &vault.last_backup),
         ("restore", vault.restore_due, &vault.last_restore),
     ];
     for (noun, is_due, last) in runs {
         rows.extend(is_due.then(|| (noun, "is running".to_owned())));
-        rows.extend(last.iter().map(|it| (noun, format!("{}: {}", it.ended_at, result(it)))));
-        rows.extend(last.iter().flat_map(|it| &it.failures).map(|why| ("failed", why.clone())));
+        rows.extend(last.iter().map(|run| (noun, format!("{}: {}", run.ended_at, result(run)))));
+        rows.extend(last.iter().flat_map(|run| &run.failures).map(|why| ("failed", why.clone())));
     }
     fields(rows)
 }
@@ -272,14 +278,17 @@ fn show_all(list: &VaultList) -> String {
 }
 
 fn show_contents(contents: &VaultContents) -> String {
-    let rows = contents.backups.iter().map(|it| {
+    let rows = contents.backups.iter().map(|backup| {
         [
-            it.kind.clone(),
-            it.name.clone().unwrap_or_else(|| if it.kind == "state" { String::new() } else { it.id.clone() }),
-            it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
-            it.count.to_string(),
-            it.stored_at.to_string(),
-            it.until.to_string(),
+            backup.kind.clone(),
+            backup
+                .name
+                .clone()
+                .unwrap_or_else(|| if backup.kind == "state" { String::new() } else { backup.id.clone() }),
+            backup.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
+            backup.count.to_string(),
+            backup.stored_at.to_string(),
+            backup.until.to_string(),
         ]
     });
     let rows = table(["WHAT", "NAME", "PROJECT", "BACKUPS", "NEWEST", "STAYS UNTIL"], rows);

@@ -125,9 +125,9 @@ impl Shown for BackupSchedule {
     const CREATE: &str = "backup schedule VOLUME --to FOLDER";
 
     fn columns(&self) -> [String; 3] {
-        let missing = self.volumes.iter().filter(|it| it.overdue).count();
+        let missing = self.volumes.iter().filter(|volume| volume.overdue).count();
         let state = match (missing, &self.running_on) {
-            (0, None) if self.volumes.iter().any(|it| !it.retired && it.last.is_none()) => {
+            (0, None) if self.volumes.iter().any(|volume| !volume.retired && volume.last.is_none()) => {
                 "first backup pending".to_owned()
             }
             (0, None) => "good".to_owned(),
@@ -139,7 +139,8 @@ impl Shown for BackupSchedule {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [when, to, state] = self.columns();
-        let of = self.volume.as_ref().map_or("all volumes of the project".into(), |it| it.name.clone());
+        let of =
+            self.volume.as_ref().map_or("all volumes of the project".into(), |volume| volume.name.clone());
         let of = if self.all_disks { format!("{of} and the other disks of its VM") } else { of };
         let volumes = self.volumes.iter().map(of_volume).collect::<Vec<_>>().join("\n");
         vec![
@@ -153,16 +154,17 @@ impl Shown for BackupSchedule {
     }
 }
 
-fn of_volume(it: &VolumeBackups) -> String {
-    let last = match (it.last, it.size_bytes, it.added_bytes) {
+fn of_volume(backups: &VolumeBackups) -> String {
+    let last = match (backups.last, backups.size_bytes, backups.added_bytes) {
         (Some(last), Some(size), Some(added)) => {
             format!("saved {last}, {} ({} new)", bytes(size), bytes(added))
         }
         _ => "no backup yet".into(),
     };
-    let checked = it.checked_at.map(|at| format!(", read back {at}")).unwrap_or_default();
-    let failure = it.failure.as_ref().map(|why| format!("; the last try failed: {why}")).unwrap_or_default();
-    format!("{}: {last}{checked}{failure}", it.volume.name)
+    let checked = backups.checked_at.map(|at| format!(", read back {at}")).unwrap_or_default();
+    let failure =
+        backups.failure.as_ref().map(|why| format!("; the last try failed: {why}")).unwrap_or_default();
+    format!("{}: {last}{checked}{failure}", backups.volume.name)
 }
 
 /// Resolves a name to a volume, or else to a project.
@@ -222,7 +224,7 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
 async fn schedules(app: &App, all_projects: bool) -> Result<Vec<Resource<BackupSchedule>>> {
     let client = app.client().await?;
     let page = |query| client.list_resources::<BackupSchedule>(query);
-    app.all(app.list_query(all_projects), page, |it| &it.name).await
+    app.all(app.list_query(all_projects), page, |schedule| &schedule.name).await
 }
 
 /// Backups of a volume, with the schedule that made each; the newest first.
@@ -252,7 +254,7 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
                     }
                     Named::Schedule => is_schedule,
                 };
-                found.extend(list.items.into_iter().filter(own).map(|it| (schedule.id.clone(), it)));
+                found.extend(list.items.into_iter().filter(own).map(|backup| (schedule.id.clone(), backup)));
             }
             Err(error) => failure = Some(error),
         }
@@ -278,15 +280,15 @@ pub(super) async fn list(volume: &str, app: &App) -> Result<Vec<Backup>> {
 pub(super) fn rows(found: &[Backup]) -> String {
     table(
         ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
-        found.iter().map(|it| {
-            let consistency = it.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
+        found.iter().map(|backup| {
+            let consistency = backup.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
             let (consistency, all) =
-                (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(it)));
+                (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(backup)));
             [
-                it.at.to_string(),
-                it.volume.name.clone(),
-                bytes(it.size_bytes),
-                it.id[..12].to_owned(),
+                backup.at.to_string(),
+                backup.volume.name.clone(),
+                bytes(backup.size_bytes),
+                backup.id[..12].to_owned(),
                 consistency,
                 all,
             ]
@@ -347,7 +349,7 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
         Err(error) => return Err(error.into()),
     }
     let all = client.backups(schedule).await?.items;
-    for disk in all.iter().filter(|it| (it.at, &it.set) == (backup.at, &backup.set)) {
+    for disk in all.iter().filter(|other| (other.at, &other.set) == (backup.at, &backup.set)) {
         restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), order, app).await?;
     }
     Ok(())
@@ -358,7 +360,7 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
 async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Option<String>> {
     let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
     let started = match app.client().await?.restore_scheduled_backup(schedule, &request).await {
-        Err(ClientError::Problem(it)) if it.code == "level_too_low" => return Ok(None),
+        Err(ClientError::Problem(problem)) if problem.code == "level_too_low" => return Ok(None),
         started => started?,
     };
     let made: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;

@@ -57,10 +57,10 @@ pub async fn download(
 ) -> Result<()> {
     let output = create_private(&scratch.join(OUTPUT)).map_err(|error| CliError::file(scratch, &error))?;
     let raw = scratch.join(RAW);
-    if let Item::Volume(it) | Item::Share(it) = item {
+    if let Item::Volume(volume) | Item::Share(volume) = item {
         match snapshot {
-            Some(snapshot) => partial::download(&it.id, snapshot, parts, &raw, app).await?,
-            None => drop(copies::download(app, &it.id, &raw, create_private).await?),
+            Some(snapshot) => partial::download(&volume.id, snapshot, parts, &raw, app).await?,
+            None => drop(copies::download(app, &volume.id, &raw, create_private).await?),
         }
     }
     match item {
@@ -92,7 +92,7 @@ pub async fn download(
 
 /// Waits until the file's size has not changed for `period`.
 async fn until_unchanged(path: PathBuf, period: Duration) {
-    let size = || path.metadata().map(|it| it.len()).ok();
+    let size = || path.metadata().map(|metadata| metadata.len()).ok();
     loop {
         let before = size();
         tokio::time::sleep(period).await;
@@ -165,9 +165,9 @@ impl Dumps {
     pub async fn remove_user(&self, project: &str, app: &App) -> Result<()> {
         let client = app.client().await?;
         let change = DatabaseChange { without_user: Some(self.user.clone()), ..Default::default() };
-        for it in super::description::list::<v1::Database>(client, project).await? {
-            if it.spec.users.contains(&self.user) {
-                client.change_resource::<v1::Database>(&it.id, None, &change).await?;
+        for database in super::description::list::<v1::Database>(client, project).await? {
+            if database.spec.users.contains(&self.user) {
+                client.change_resource::<v1::Database>(&database.id, None, &change).await?;
             }
         }
         Ok(())

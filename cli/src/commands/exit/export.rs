@@ -107,8 +107,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     contents::require_tools(&description.items())?;
     let mut secrets = Secrets { user_data_base64: parts.user_data_base64, ..Secrets::default() };
     secrets.user_data_base64.retain(|name, _| description.vms.iter().any(|vm| vm.name == *name));
-    for it in &description.apps {
-        secrets.app_variables.insert(it.name.clone(), client.app_env(&it.id, None).await?.env);
+    for application in &description.apps {
+        secrets
+            .app_variables
+            .insert(application.name.clone(), client.app_env(&application.id, None).await?.env);
     }
 
     let mut directory = Directory::open(&args.dir, &description.project)?;
@@ -116,7 +118,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     description
         .databases
         .iter_mut()
-        .for_each(|it| it.spec.users.retain(|user| !user.starts_with(&dumps.user)));
+        .for_each(|database| database.spec.users.retain(|user| !user.starts_with(&dumps.user)));
     directory.review_earlier_data(&description, app)?;
     warn_if_running(&description, app);
     let downloaded = tokio::select! {
@@ -136,7 +138,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
 impl Args {
     fn resumable(&self, mut error: CliError) -> CliError {
-        let without: String = self.without.iter().map(|it| format!(" --without {}", quoted(it))).collect();
+        let without: String =
+            self.without.iter().map(|omitted| format!(" --without {}", quoted(omitted))).collect();
         let (name, dir) = (quoted(&self.name), quoted(&self.dir.to_string_lossy()));
         let direct = if self.direct { " --direct" } else { "" };
         error.why.extend(error.remedy.take());
@@ -154,13 +157,15 @@ struct Writer<'a> {
 }
 
 fn writers(description: &Description) -> impl Iterator<Item = Writer<'_>> {
-    let vms = description.vms.iter().map(|it| (&it.id, &it.name, it.phase == v1::VmPhase::Stopped));
-    let apps = description.apps.iter().map(|it| (&it.id, &it.name, it.spec.phase == v1::AppPhase::Stopped));
+    let vms = description.vms.iter().map(|vm| (&vm.id, &vm.name, vm.phase == v1::VmPhase::Stopped));
+    let apps =
+        description.apps.iter().map(|app| (&app.id, &app.name, app.spec.phase == v1::AppPhase::Stopped));
     vms.chain(apps).map(|(id, name, is_stopped)| Writer { id, name, is_stopped })
 }
 
 fn warn_if_running(description: &Description, app: &App) {
-    let running: Vec<&str> = writers(description).filter(|it| !it.is_stopped).map(|it| it.name).collect();
+    let running: Vec<&str> =
+        writers(description).filter(|writer| !writer.is_stopped).map(|writer| writer.name).collect();
     if !running.is_empty() {
         app.out.talk(format!(
             "warning: each file shows its own moment, and lacks later writes. For a final export, stop these first: {}",
@@ -173,7 +178,7 @@ fn report(args: &Args, description: &Description, journal: &Journal, app: &App) 
     let report = Report {
         project: &description.project.name,
         directory: args.dir.display().to_string(),
-        size_bytes: journal.files.values().map(|it| it.size_bytes).sum(),
+        size_bytes: journal.files.values().map(|file| file.size_bytes).sum(),
         files: journal.files.keys().collect(),
         not_exported: &description.not_exported,
     };
@@ -183,8 +188,8 @@ fn report(args: &Args, description: &Description, journal: &Journal, app: &App) 
         bytes(report.size_bytes),
         quoted(&report.directory)
     ));
-    app.out.data(&report, |it| {
-        it.not_exported.iter().map(|it| format!("not exported: {}\n", clean(it))).collect()
+    app.out.data(&report, |report| {
+        report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing))).collect()
     })
 }
 
@@ -194,7 +199,7 @@ fn create_dirs(path: &Path) -> io::Result<()> {
 
 fn has_only(dir: &Path, names: &[&str]) -> bool {
     let is_named = |entry: fs::DirEntry| names.iter().any(|name| entry.file_name() == *name);
-    !dir.exists() || fs::read_dir(dir).is_ok_and(|mut entries| entries.all(|it| it.is_ok_and(is_named)))
+    !dir.exists() || fs::read_dir(dir).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_named)))
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -216,7 +221,7 @@ impl Directory {
         let journal = match fs::read(path.join(UNFINISHED).join(JOURNAL)) {
             Ok(bytes) => serde_json::from_slice::<Journal>(&bytes)
                 .ok()
-                .filter(|it| it.files.keys().all(|path| checksums::is_plain_path(path)))
+                .filter(|journal| journal.files.keys().all(|path| checksums::is_plain_path(path)))
                 .ok_or_else(|| refused("has a damaged journal"))?,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             Err(_) if path.join(SIGNATURE).exists() => return Err(refused("has a complete export already")),
@@ -288,27 +293,35 @@ impl Directory {
     fn review_earlier_data(&mut self, description: &Description, app: &App) -> Result<()> {
         let (parts, journal) = (self.parts()?, &mut self.journal);
         let items = description.items().into_iter();
-        let changing = items.filter(|it| matches!(it, Item::Volume(_) | Item::Share(_) | Item::Dump(..)));
-        let paths: BTreeSet<String> = changing.map(|it| it.path()).collect();
-        let files = journal.files.iter_mut().filter(|(path, _)| paths.contains(*path)).map(|(_, it)| it);
-        if let Some(it) = writers(description).find(|it| it.is_stopped && journal.running.contains(it.id)) {
-            app.out
-                .talk(format!("{} was stopped meanwhile, so disks, shares and dumps start again.", it.name));
+        let changing = items.filter(|item| matches!(item, Item::Volume(_) | Item::Share(_) | Item::Dump(..)));
+        let paths: BTreeSet<String> = changing.map(|item| item.path()).collect();
+        let files = journal.files.iter_mut().filter(|(path, _)| paths.contains(*path)).map(|(_, file)| file);
+        if let Some(writer) =
+            writers(description).find(|writer| writer.is_stopped && journal.running.contains(writer.id))
+        {
+            app.out.talk(format!(
+                "{} was stopped meanwhile, so disks, shares and dumps start again.",
+                writer.name
+            ));
             files.for_each(|written| written.version.clear());
             journal.snapshots.forget_all(&parts);
-        } else if let Some(oldest) = files.map(|it| it.taken_at.0).chain(journal.snapshots.oldest()).min() {
+        } else if let Some(oldest) = files.map(|file| file.taken_at.0).chain(journal.snapshots.oldest()).min()
+        {
             app.out.talk(format!(
                 "warning: data from the interrupted export can lack the writes since {}. For current data, name a new directory",
                 v1::Time(oldest)
             ));
         }
-        journal.running = writers(description).filter(|it| !it.is_stopped).map(|it| it.id.clone()).collect();
+        journal.running = writers(description)
+            .filter(|writer| !writer.is_stopped)
+            .map(|writer| writer.id.clone())
+            .collect();
         self.save_journal()
     }
 
     fn missing<'a>(&self, items: &[Item<'a>]) -> Vec<Item<'a>> {
         let is_missing = |item: &Item<'_>| {
-            self.journal.files.get(&item.path()).is_none_or(|it| it.version != item.version())
+            self.journal.files.get(&item.path()).is_none_or(|file| file.version != item.version())
         };
         items.iter().copied().filter(is_missing).collect()
     }
@@ -350,7 +363,8 @@ impl Directory {
                 app.out.talk(format!("{title}: complete since {taken_at}"));
                 continue;
             }
-            let moment = self.journal.snapshots.of(*item).map(|it| format!(", as of {}", it.taken_at));
+            let moment =
+                self.journal.snapshots.of(*item).map(|snapshot| format!(", as of {}", snapshot.taken_at));
             app.out.talk(format!("{title}{}", moment.unwrap_or_default()));
             match self.download(*item, dumps, app).await {
                 Ok(()) => {}
@@ -384,7 +398,7 @@ impl Directory {
         let parts = self.parts()?;
         for snapshot in lost {
             for item in items {
-                if self.journal.snapshots.of(*item).is_some_and(|it| it.id == snapshot.id)
+                if self.journal.snapshots.of(*item).is_some_and(|taken| taken.id == snapshot.id)
                     && let Some(written) = self.journal.files.get_mut(&item.path())
                 {
                     written.version.clear();
@@ -398,7 +412,8 @@ impl Directory {
     /// Removes the files of objects that were deleted or left out since the interruption.
     fn remove_obsolete(&mut self, items: &[Item<'_>]) -> Result<()> {
         let wanted: BTreeSet<String> = items.iter().map(|item| item.path()).collect();
-        for path in self.journal.files.keys().filter(|it| !wanted.contains(*it)).map(|it| self.path.join(it))
+        for path in
+            self.journal.files.keys().filter(|file| !wanted.contains(*file)).map(|file| self.path.join(file))
         {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -412,7 +427,7 @@ impl Directory {
     }
 
     async fn intact_since(&self, item: Item<'_>, app: &App) -> Option<v1::Time> {
-        let written = self.journal.files.get(&item.path()).filter(|it| it.version == item.version())?;
+        let written = self.journal.files.get(&item.path()).filter(|file| file.version == item.version())?;
         let (file, out) = (File::open(self.path.join(item.path())).ok()?, app.out);
         let sha256 = blocking(move || checksums::of_file(&file, out)).await.ok()?;
         (sha256 == written.sha256).then_some(written.taken_at)
@@ -421,8 +436,9 @@ impl Directory {
     async fn download(&mut self, item: Item<'_>, dumps: &Dumps, app: &App) -> Result<()> {
         let (scratch, parts, out) = (self.scratch()?, self.parts()?, app.out);
         let snapshot = self.journal.snapshots.of(item).cloned();
-        let taken_at = snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |it| it.taken_at);
-        let snapshot = snapshot.as_ref().map(|it| it.id.as_str());
+        let taken_at =
+            snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |snapshot| snapshot.taken_at);
+        let snapshot = snapshot.as_ref().map(|snapshot| snapshot.id.as_str());
         contents::download(item, snapshot, &scratch, &parts, dumps, app).await?;
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
@@ -448,9 +464,11 @@ impl Directory {
         app: &App,
     ) -> Result<()> {
         let files = &self.journal.files;
-        description.taken_at = files.iter().map(|(path, it)| (path.clone(), it.taken_at)).collect();
-        let mut list: Checksums = files.iter().map(|(path, it)| (path.clone(), it.sha256.clone())).collect();
-        let omissions: String = description.not_exported.iter().map(|it| format!("- {it}\n")).collect();
+        description.taken_at = files.iter().map(|(path, file)| (path.clone(), file.taken_at)).collect();
+        let mut list: Checksums =
+            files.iter().map(|(path, file)| (path.clone(), file.sha256.clone())).collect();
+        let omissions: String =
+            description.not_exported.iter().map(|missing| format!("- {missing}\n")).collect();
         for (name, text) in [
             (DESCRIPTION, json(description)),
             (SECRETS, json(secrets)),

@@ -44,7 +44,7 @@ pub struct Partial {
 impl Partial {
     pub fn open(path: PathBuf) -> io::Result<Self> {
         let cursor = fs::read_to_string(path.with_extension(CURSOR)).ok().filter(|_| path.exists());
-        let offset = cursor.and_then(|it| it.parse().ok()).unwrap_or(0);
+        let offset = cursor.and_then(|text| text.parse().ok()).unwrap_or(0);
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         file.set_len(offset)?;
         let mut partial = Self { path, file, offset, saved_at: Instant::now() };
@@ -81,7 +81,7 @@ pub struct Snapshots {
 }
 
 fn volume_of(item: Item<'_>) -> Option<&v1::Resource<v1::Volume>> {
-    if let Item::Volume(it) | Item::Share(it) = item { Some(it) } else { None }
+    if let Item::Volume(volume) | Item::Share(volume) = item { Some(volume) } else { None }
 }
 
 /// Returns the path of a partial download in `dir`. The file name is derived from `identity`, the ids of the data's source.
@@ -92,26 +92,28 @@ pub fn path(dir: &Path, identity: &[&str]) -> PathBuf {
 impl Snapshots {
     pub fn of(&self, item: Item<'_>) -> Option<&v1::ExportSnapshot> {
         let volume = volume_of(item)?;
-        self.taken.iter().find(|it| it.volumes.contains(&volume.id))
+        self.taken.iter().find(|snapshot| snapshot.volumes.contains(&volume.id))
     }
 
     /// Forgets a snapshot, and removes its partial downloads.
     pub fn forget(&mut self, id: &str, dir: &Path) {
-        for volume in self.taken.extract_if(.., |it| it.id == id).flat_map(|it| it.volumes) {
+        for volume in
+            self.taken.extract_if(.., |snapshot| snapshot.id == id).flat_map(|snapshot| snapshot.volumes)
+        {
             // Ignore a missing file, because the download may not have started.
             let _ = fs::remove_file(path(dir, &[id, &volume]));
         }
     }
 
     pub fn forget_all(&mut self, dir: &Path) {
-        while let Some(id) = self.taken.first().map(|it| it.id.clone()) {
+        while let Some(id) = self.taken.first().map(|snapshot| snapshot.id.clone()) {
             self.forget(&id, dir);
         }
     }
 
     /// When the oldest snapshot was taken.
     pub fn oldest(&self) -> Option<Timestamp> {
-        self.taken.iter().map(|it| it.taken_at.0).min()
+        self.taken.iter().map(|snapshot| snapshot.taken_at.0).min()
     }
 
     /// Returns the snapshots that the city has deleted since the export was interrupted. Returns none if the
@@ -121,19 +123,25 @@ impl Snapshots {
         let Ok(download) = found(app.client().await?.renew_export_download(project, id).await) else {
             return Ok(Vec::new());
         };
-        let download = download.and_then(|it| running(it).ok());
+        let download = download.and_then(|download| running(download).ok());
         self.operation.take_if(|_| download.is_none());
-        let kept = download.map(|it| it.snapshots).unwrap_or_default();
-        Ok(self.taken.iter().filter(|it| kept.iter().all(|kept| kept.id != it.id)).cloned().collect())
+        let kept = download.map(|download| download.snapshots).unwrap_or_default();
+        Ok(self
+            .taken
+            .iter()
+            .filter(|snapshot| kept.iter().all(|kept| kept.id != snapshot.id))
+            .cloned()
+            .collect())
     }
 
     /// Starts the operation that owns the export's snapshots. It adopts those left by an interrupted export.
     /// Waits until it has taken snapshots of the remaining volumes.
     pub async fn request(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
-        let volumes = missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it));
+        let volumes =
+            missing.iter().filter(|item| self.of(**item).is_none()).filter_map(|item| volume_of(*item));
         let request = v1::ExportDownloadStart {
-            volumes: volumes.map(|it| it.id.clone()).collect(),
-            resumes: self.taken.iter().map(|it| it.id.clone()).collect(),
+            volumes: volumes.map(|volume| volume.id.clone()).collect(),
+            resumes: self.taken.iter().map(|snapshot| snapshot.id.clone()).collect(),
         };
         let client = app.slow_client().await?;
         let id = match client.start_export_download(project, &request).await {
@@ -155,7 +163,9 @@ impl Snapshots {
             }
         };
         download.operation.report.notes.into_iter().for_each(|note| app.out.talk(note));
-        self.taken.extend(download.snapshots.into_iter().filter(|it| !request.resumes.contains(&it.id)));
+        self.taken.extend(
+            download.snapshots.into_iter().filter(|snapshot| !request.resumes.contains(&snapshot.id)),
+        );
         if let Some(id) = interrupted {
             // Ignore a failure to cancel: the operation expires anyway, because its lease is not renewed.
             let _ = timeout(END_TIMEOUT, client.cancel_operation(&id)).await;
@@ -167,7 +177,9 @@ impl Snapshots {
     pub async fn ensure_not_cancelled(&self, project: &str, app: &App) -> Result<()> {
         let Some(id) = &self.operation else { return Ok(()) };
         match app.client().await?.renew_export_download(project, id).await {
-            Ok(it) if it.operation.phase == v1::OperationPhase::Cancelled => running(it).map(drop),
+            Ok(download) if download.operation.phase == v1::OperationPhase::Cancelled => {
+                running(download).map(drop)
+            }
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -191,13 +203,14 @@ impl Snapshots {
     /// Forgets all snapshots except partly downloaded ones, so that a resumed export takes fresh snapshots
     /// wherever that loses no progress.
     pub fn prune(&mut self, missing: &[Item<'_>], dir: &Path) {
-        let missing: BTreeSet<&String> = missing.iter().filter_map(|it| Some(&volume_of(*it)?.id)).collect();
-        let is_needed = |it: &v1::ExportSnapshot| {
-            it.volumes.iter().any(|volume| missing.contains(volume))
-                && it
+        let missing: BTreeSet<&String> =
+            missing.iter().filter_map(|item| Some(&volume_of(*item)?.id)).collect();
+        let is_needed = |snapshot: &v1::ExportSnapshot| {
+            snapshot.volumes.iter().any(|volume| missing.contains(volume))
+                && snapshot
                     .volumes
                     .iter()
-                    .any(|volume| path(dir, &[&it.id, volume]).with_extension(CURSOR).exists())
+                    .any(|volume| path(dir, &[&snapshot.id, volume]).with_extension(CURSOR).exists())
         };
         self.taken.retain(is_needed);
     }

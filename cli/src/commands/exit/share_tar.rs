@@ -65,7 +65,8 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
         if path != root {
             archive.append_data(&mut header, name, io::empty())?;
         }
-        let mut children = fs::read_dir(&path)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+        let mut children =
+            fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         children.sort_by(|a, b| b.cmp(a));
         pending.extend(children);
     }

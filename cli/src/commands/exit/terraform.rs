@@ -109,13 +109,13 @@ pub fn configuration(description: &Description) -> String {
     let mut writer = Writer { description, text: HEAD.into() };
     writer.omissions();
     writer.networks();
-    description.routers.iter().for_each(|it| writer.router(it));
-    description.security_groups.iter().for_each(|it| writer.security_group(it));
+    description.routers.iter().for_each(|router| writer.router(router));
+    description.security_groups.iter().for_each(|group| writer.security_group(group));
     description
         .ports
         .iter()
-        .filter(|it| description.has_network(&it.spec.network))
-        .for_each(|it| writer.port(it));
+        .filter(|port| description.has_network(&port.spec.network))
+        .for_each(|port| writer.port(port));
     writer.disks();
     writer.servers();
     writer.floating_ips();
@@ -131,15 +131,15 @@ impl Writer<'_> {
     /// Lists the features that have no counterpart in OpenStack's core services.
     fn omissions(&mut self) {
         let it = self.description;
-        let bridged = it.networks.iter().filter(|it| it.spec.external_network.is_some());
-        let forwarding = it.floating_ips.iter().filter(|it| !it.spec.forwards.is_empty());
-        let objects = (it.apps.iter().map(|it| ("app", &it.name)))
-            .chain(it.databases.iter().map(|it| ("database", &it.name)))
-            .chain(it.shares.iter().map(|it| ("share", &it.name)))
-            .chain(it.load_balancers.iter().map(|it| ("load balancer", &it.name)))
-            .chain(bridged.map(|it| ("bridged network", &it.name)))
-            .chain(forwarding.map(|it| ("the forwarded ports of floating IP", &it.name)))
-            .chain(it.vms.iter().filter(|vm| it.disks_of(vm).is_none()).map(|it| ("vm", &it.name)));
+        let bridged = it.networks.iter().filter(|network| network.spec.external_network.is_some());
+        let forwarding = it.floating_ips.iter().filter(|floating_ip| !floating_ip.spec.forwards.is_empty());
+        let objects = (it.apps.iter().map(|app| ("app", &app.name)))
+            .chain(it.databases.iter().map(|database| ("database", &database.name)))
+            .chain(it.shares.iter().map(|share| ("share", &share.name)))
+            .chain(it.load_balancers.iter().map(|balancer| ("load balancer", &balancer.name)))
+            .chain(bridged.map(|network| ("bridged network", &network.name)))
+            .chain(forwarding.map(|floating_ip| ("the forwarded ports of floating IP", &floating_ip.name)))
+            .chain(it.vms.iter().filter(|vm| it.disks_of(vm).is_none()).map(|vm| ("vm", &vm.name)));
         self.text.push_str(
             "\n# Not in this configuration; see project.json:\n#   users, roles, labels and user data\n",
         );
@@ -150,17 +150,17 @@ impl Writer<'_> {
 
     fn networks(&mut self) {
         let description = self.description;
-        for it in description.networks.iter().filter(|it| it.spec.external_network.is_none()) {
-            let v1::NetworkSettings { enabled, port_security } = it.spec.settings;
-            let body = Body::named(&it.name).maybe("admin_state_up", enabled);
-            self.resource(NETWORK, &it.name, body.maybe("port_security_enabled", port_security));
+        for network in description.networks.iter().filter(|network| network.spec.external_network.is_none()) {
+            let v1::NetworkSettings { enabled, port_security } = network.spec.settings;
+            let body = Body::named(&network.name).maybe("admin_state_up", enabled);
+            self.resource(NETWORK, &network.name, body.maybe("port_security_enabled", port_security));
         }
-        for it in description.subnets.iter().filter(|it| description.has_network(&it.spec.network)) {
+        for it in description.subnets.iter().filter(|subnet| description.has_network(&subnet.spec.network)) {
             let (settings, is_ipv6) = (&it.spec.settings, it.spec.range.contains(':'));
             let has_gateway = settings.default_route != Some(false) && !it.spec.gateway.is_empty();
             let pools = settings.pools.iter().flatten().filter_map(|pool| pool.split_once('-'));
             let pools = pools.map(|(start, end)| Body::default().text("start", start).text("end", end));
-            let servers = settings.dns_servers.as_ref().filter(|it| !it.is_empty());
+            let servers = settings.dns_servers.as_ref().filter(|servers| !servers.is_empty());
             let mode = (is_ipv6 && settings.dhcp != Some(false)).then(|| string("dhcpv6-stateful"));
             let body = Body::named(&it.name)
                 .set("network_id", id(NETWORK, &it.spec.network.name))
@@ -185,9 +185,10 @@ impl Writer<'_> {
     fn interfaces<'a>(&self, router: &'a Resource<v1::Router>) -> Vec<&'a str> {
         let all = &self.description.subnets;
         let exported = |name: &&str| {
-            all.iter().any(|it| it.name == *name && self.description.has_network(&it.spec.network))
+            all.iter()
+                .any(|subnet| subnet.name == *name && self.description.has_network(&subnet.spec.network))
         };
-        router.spec.subnets.iter().map(|it| it.name.as_str()).filter(exported).collect()
+        router.spec.subnets.iter().map(|subnet| subnet.name.as_str()).filter(exported).collect()
     }
 
     fn after_interfaces<'a>(&self, routers: impl IntoIterator<Item = &'a Resource<v1::Router>>) -> String {
@@ -195,18 +196,19 @@ impl Writer<'_> {
         list(subnets.map(|name| format!("{INTERFACE}.{}", label(name))))
     }
 
-    fn router(&mut self, it: &Resource<v1::Router>) {
-        let gateway = it.spec.way_out.then_some("data.openstack_networking_network_v2.external.id");
-        let body = Body::named(&it.name).maybe("admin_state_up", it.spec.settings.enabled);
-        self.resource(ROUTER, &it.name, body.maybe("external_network_id", gateway));
-        for subnet in self.interfaces(it) {
-            let body = Body::default().set("router_id", id(ROUTER, &it.name));
+    fn router(&mut self, router: &Resource<v1::Router>) {
+        let gateway = router.spec.way_out.then_some("data.openstack_networking_network_v2.external.id");
+        let body = Body::named(&router.name).maybe("admin_state_up", router.spec.settings.enabled);
+        self.resource(ROUTER, &router.name, body.maybe("external_network_id", gateway));
+        for subnet in self.interfaces(router) {
+            let body = Body::default().set("router_id", id(ROUTER, &router.name));
             self.resource(INTERFACE, subnet, body.set("subnet_id", id(SUBNET, subnet)));
         }
-        for (route, number) in routes(it.spec.settings.routes.as_deref()).zip(1..) {
-            let body =
-                route.set("router_id", id(ROUTER, &it.name)).set("depends_on", self.after_interfaces([it]));
-            self.resource("openstack_networking_router_route_v2", &format!("{}-{number}", it.name), body);
+        for (route, number) in routes(router.spec.settings.routes.as_deref()).zip(1..) {
+            let body = route
+                .set("router_id", id(ROUTER, &router.name))
+                .set("depends_on", self.after_interfaces([router]));
+            self.resource("openstack_networking_router_route_v2", &format!("{}-{number}", router.name), body);
         }
     }
 
@@ -218,7 +220,7 @@ impl Writer<'_> {
             let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
             let (first, last) = range.split_once(['-', '/']).unzip();
             let (first, last) =
-                (first.unwrap_or(range).parse::<u16>().ok(), last.and_then(|it| it.parse::<u16>().ok()));
+                (first.unwrap_or(range).parse::<u16>().ok(), last.and_then(|text| text.parse::<u16>().ok()));
             let (protocol, first, last) = match protocol {
                 "any" => (None, None, None),
                 "ip" => (Some(range), None, None),
@@ -249,15 +251,16 @@ impl Writer<'_> {
                 let range = range.parse::<scp_model::network::IpRange>().ok();
                 range.zip(address.parse().ok()).is_some_and(|(range, address)| range.contains(address))
             };
-            let subnet =
-                subnets.iter().find(|it| it.spec.network.id == port.network.id && has_it(&it.spec.range))?;
+            let subnet = subnets
+                .iter()
+                .find(|subnet| subnet.spec.network.id == port.network.id && has_it(&subnet.spec.range))?;
             Some(Body::default().set("subnet_id", id(SUBNET, &subnet.name)).text("ip_address", address))
         });
         let pairs = port.settings.address_pairs.iter().flatten().map(|pair| {
             let (range, mac) = pair.split_once('=').unzip();
             Body::default().text("ip_address", range.unwrap_or(pair)).maybe("mac_address", mac.map(string))
         });
-        let groups = list(port.security_groups.iter().map(|it| id(GROUP, &it.name)));
+        let groups = list(port.security_groups.iter().map(|group| id(GROUP, &group.name)));
         let body = Body::named(&it.name)
             .set("network_id", id(NETWORK, &port.network.name))
             .text("mac_address", &port.mac)
@@ -293,32 +296,33 @@ impl Writer<'_> {
 
     fn disks(&mut self) {
         let description = self.description;
-        for it in &description.images {
-            let hardware = v1::Hardware { firmware: it.firmware, ..Default::default() };
-            self.image(&format!("image-{}", it.name), &it.name, Item::Image(it), hardware);
+        for image in &description.images {
+            let hardware = v1::Hardware { firmware: image.firmware, ..Default::default() };
+            self.image(&format!("image-{}", image.name), &image.name, Item::Image(image), hardware);
         }
-        for it in &description.volumes {
-            let vm = it.spec.vm.as_ref().and_then(|vm| description.vms.iter().find(|it| it.id == vm.id));
-            let (image, hardware) = (format!("volume-{}", it.name), vm.map(|vm| vm.hardware.clone()));
-            self.image(&image, &image, Item::Volume(it), hardware.unwrap_or_default());
-            let body = Body::named(&it.name).set("size", it.spec.size_mib.div_ceil(1024));
-            self.resource(VOLUME, &it.name, body.set("image_id", id(IMAGE, &image)));
+        for volume in &description.volumes {
+            let vm =
+                volume.spec.vm.as_ref().and_then(|vm| description.vms.iter().find(|other| other.id == vm.id));
+            let (image, hardware) = (format!("volume-{}", volume.name), vm.map(|vm| vm.hardware.clone()));
+            self.image(&image, &image, Item::Volume(volume), hardware.unwrap_or_default());
+            let body = Body::named(&volume.name).set("size", volume.spec.size_mib.div_ceil(1024));
+            self.resource(VOLUME, &volume.name, body.set("image_id", id(IMAGE, &image)));
         }
     }
 
     fn servers(&mut self) {
         let description = self.description;
-        for it in &description.keypairs {
-            let body = Body::named(&it.name).text("public_key", &it.public_key);
-            self.resource("openstack_compute_keypair_v2", &it.name, body);
+        for keypair in &description.keypairs {
+            let body = Body::named(&keypair.name).text("public_key", &keypair.public_key);
+            self.resource("openstack_compute_keypair_v2", &keypair.name, body);
         }
-        for it in &description.server_groups {
+        for group in &description.server_groups {
             let policy =
-                if it.spec.policy == v1::GroupPolicy::Affinity { "affinity" } else { "anti-affinity" };
+                if group.spec.policy == v1::GroupPolicy::Affinity { "affinity" } else { "anti-affinity" };
             self.resource(
                 SERVER_GROUP,
-                &it.name,
-                Body::named(&it.name).set("policies", list([string(policy)])),
+                &group.name,
+                Body::named(&group.name).set("policies", list([string(policy)])),
             );
         }
         for vm in &description.vms {
@@ -331,9 +335,11 @@ impl Writer<'_> {
             let ports = description
                 .ports_of(vm)
                 .into_iter()
-                .map(|it| Body::default().set("port", id(PORT, &it.name)));
-            let group =
-                description.server_groups.iter().find(|it| it.spec.members.iter().any(|it| it.id == vm.id));
+                .map(|port| Body::default().set("port", id(PORT, &port.name)));
+            let group = description
+                .server_groups
+                .iter()
+                .find(|group| group.spec.members.iter().any(|member| member.id == vm.id));
             let (flavor, v1::Resources { vcpus, memory_mib, .. }) = (string(&vm.flavor), vm.resources);
             let body = Body::named(&vm.name)
                 .set(
@@ -345,7 +351,7 @@ impl Writer<'_> {
                 .blocks("network", ports)
                 .blocks(
                     "scheduler_hints",
-                    group.map(|it| Body::default().set("group", id(SERVER_GROUP, &it.name))),
+                    group.map(|group| Body::default().set("group", id(SERVER_GROUP, &group.name))),
                 );
             self.resource(INSTANCE, &vm.name, body);
         }
@@ -353,14 +359,18 @@ impl Writer<'_> {
 
     fn floating_ips(&mut self) {
         let description = self.description;
-        for it in &description.floating_ips {
-            let port =
-                it.spec.port.as_ref().and_then(|port| description.ports.iter().find(|it| it.id == port.id));
+        for floating_ip in &description.floating_ips {
+            let port = floating_ip
+                .spec
+                .port
+                .as_ref()
+                .and_then(|port| description.ports.iter().find(|other| other.id == port.id));
             // Associate the floating IP with its port only if the port's network has a router with an
             // external gateway, as OpenStack's Neutron requires.
-            let mut routers = description.routers.iter().filter(|it| it.spec.way_out);
-            let port = port.filter(|port| routers.any(|it| it.spec.networks.contains(&port.spec.network)));
-            if let Some(unrouted) = it.spec.port.as_ref().filter(|_| port.is_none()) {
+            let mut routers = description.routers.iter().filter(|router| router.spec.way_out);
+            let port =
+                port.filter(|port| routers.any(|router| router.spec.networks.contains(&port.spec.network)));
+            if let Some(unrouted) = floating_ip.spec.port.as_ref().filter(|_| port.is_none()) {
                 let _ = write!(
                     self.text,
                     "\n# Not attached to port {}, whose network has no gateway.",
@@ -369,9 +379,9 @@ impl Writer<'_> {
             }
             let body = Body::default()
                 .set("pool", "var.external_network")
-                .maybe("port_id", port.map(|it| id(PORT, &it.name)))
+                .maybe("port_id", port.map(|port| id(PORT, &port.name)))
                 .set("depends_on", self.after_interfaces(&description.routers));
-            self.resource("openstack_networking_floatingip_v2", &it.name, body);
+            self.resource("openstack_networking_floatingip_v2", &floating_ip.name, body);
         }
     }
 }

@@ -88,7 +88,7 @@ fn open(dir: &Path, name: &str) -> Result<File> {
 
 fn text(dir: &Path, name: &str) -> Result<String> {
     let (file, mut text) = (open(dir, name)?, String::new());
-    if file.metadata().is_ok_and(|it| it.len() > TEXT_BYTES_MAX) {
+    if file.metadata().is_ok_and(|metadata| metadata.len() > TEXT_BYTES_MAX) {
         return Err(refused(name, format!("it has more than {}", bytes(TEXT_BYTES_MAX))));
     }
     file.take(TEXT_BYTES_MAX).read_to_string(&mut text).map_err(|error| refused(name, error))?;
@@ -152,7 +152,8 @@ impl Verified {
         // Drop the parser's message, because it could quote a secret.
         let secrets = serde_json::from_str(&listed_text(dir, SECRETS, &checksums)?)
             .map_err(|error| refused(SECRETS, format!("line {} is not valid", error.line())))?;
-        let paths = |it: &Description| it.items().into_iter().map(Item::path).collect::<Vec<_>>();
+        let paths =
+            |description: &Description| description.items().into_iter().map(Item::path).collect::<Vec<_>>();
         let mut wanted = checksums.clone();
         for path in paths(&description) {
             wanted.remove(&path).ok_or_else(|| refused(&path, format!("{CHECKSUMS} does not list it")))?;
@@ -180,7 +181,7 @@ impl Verified {
     }
 
     pub fn size_bytes(&self, item: Item<'_>) -> u64 {
-        self.identities.get(&item.path()).map_or(0, |it| it.size_bytes)
+        self.identities.get(&item.path()).map_or(0, |identity| identity.size_bytes)
     }
 
     /// What all its files would count against a disk quota.

@@ -107,7 +107,7 @@ async fn show_steps(local: &Local, app: &App) -> Infallible {
     let mut shown = String::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        if let Some(step) = local.rebuild_step().await.ok().filter(|it| *it != shown) {
+        if let Some(step) = local.rebuild_step().await.ok().filter(|step| *step != shown) {
             app.waiting(Some(step.clone()));
             shown = step;
         }

@@ -109,7 +109,8 @@ pub fn show(node: &v1::Node) -> String {
         Some(reason) => format!("{}: {reason}", compute(node)),
         None => compute(node).into(),
     };
-    let orphans: Vec<_> = node.orphans.iter().map(|it| format!("{}: {}", it.name, it.detail)).collect();
+    let orphans: Vec<_> =
+        node.orphans.iter().map(|orphan| format!("{}: {}", orphan.name, orphan.detail)).collect();
     let down = node.down.as_ref().map(|down| format!("since {}", down.since));
     let about = [
         ("name", node.name.clone()),
@@ -153,7 +154,8 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
             duration_ms(down.leader_silence_ms)
         ));
         for observer in &down.observers {
-            let who = all.iter().find(|it| it.id == observer.node).map_or(&observer.node, |it| &it.name);
+            let who =
+                all.iter().find(|node| node.id == observer.node).map_or(&observer.node, |node| &node.name);
             lines.push(match observer.silence_ms {
                 Some(ms) => format!("  {who} had received no heartbeat for {} either.", duration_ms(ms)),
                 None => format!("  {who} was queried and did not answer; it does not count."),

@@ -172,7 +172,7 @@ async fn open(name: &str, app: &App) -> Result<()> {
     })?;
     app.out.data(&url, |url| clean(url) + "\n")?;
     let has_display =
-        ["DISPLAY", "WAYLAND_DISPLAY"].iter().filter_map(std::env::var_os).any(|it| !it.is_empty());
+        ["DISPLAY", "WAYLAND_DISPLAY"].iter().filter_map(std::env::var_os).any(|value| !value.is_empty());
     if has_display && url.starts_with("https://") {
         let mut browser = std::process::Command::new("xdg-open");
         if let Err(error) = browser.arg(&url).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {

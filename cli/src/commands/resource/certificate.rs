@@ -68,8 +68,10 @@ impl Files {
             bytes => Ok(bytes),
         };
         let all = self.certificate.iter().chain(&self.key).map(read).collect::<Result<Vec<_>>>()?;
-        let texts: Vec<_> =
-            all.iter().map(|it| text::decode(it).ok().filter(|it| it.contains("-----BEGIN"))).collect();
+        let texts: Vec<_> = all
+            .iter()
+            .map(|bytes| text::decode(bytes).ok().filter(|text| text.contains("-----BEGIN")))
+            .collect();
         let empty = CertificateFiles::default();
         Ok(match &texts[..] {
             [] => None,
@@ -78,15 +80,16 @@ impl Files {
                 Some(CertificateFiles { chain: chain.clone(), key: key.clone(), ..empty })
             }
             _ => {
-                let encoded = all.iter().map(|it| data_encoding::BASE64.encode(it)).collect();
+                let encoded = all.iter().map(|bytes| data_encoding::BASE64.encode(bytes)).collect();
                 Some(CertificateFiles { encoded, password: self.password()?, ..empty })
             }
         })
     }
 
     fn password(&self) -> Result<Option<String>> {
-        let mut extensions = self.certificate.iter().filter_map(|it| it.extension());
-        let has_pfx = extensions.any(|it| it.eq_ignore_ascii_case("pfx") || it.eq_ignore_ascii_case("p12"));
+        let mut extensions = self.certificate.iter().filter_map(|path| path.extension());
+        let has_pfx = extensions
+            .any(|extension| extension.eq_ignore_ascii_case("pfx") || extension.eq_ignore_ascii_case("p12"));
         match &self.pfx_password_file {
             Some(path) => Ok(files::text(path, PEM_BYTES_MAX)?.lines().next().map(str::to_owned)),
             None if has_pfx && std::io::stdin().is_terminal() => {
@@ -102,7 +105,7 @@ impl Files {
 
 /// Prints why clients may refuse the certificate.
 pub fn warn(issued: Option<&v1::IssuedCertificate>, app: &App) {
-    for warning in issued.into_iter().flat_map(|it| &it.warnings) {
+    for warning in issued.into_iter().flat_map(|issued| &issued.warnings) {
         app.out.note(&format!("warning: {warning}"));
     }
 }
@@ -118,7 +121,7 @@ impl Shown for Certificate {
             (None, None) => "pending",
             (None, Some(_)) => "failed",
         };
-        let expires = self.issued.as_ref().map(|it| it.expires_at.to_string()).unwrap_or_default();
+        let expires = self.issued.as_ref().map(|issued| issued.expires_at.to_string()).unwrap_or_default();
         [if self.acme { "ACME" } else { "uploaded" }.into(), state.into(), expires]
     }
 
@@ -136,9 +139,9 @@ impl Shown for Certificate {
     }
 }
 
-pub fn summary(it: &Certificate) -> String {
-    let [source, state, expires] = it.columns();
-    if it.issued.is_some() {
+pub fn summary(certificate: &Certificate) -> String {
+    let [source, state, expires] = certificate.columns();
+    if certificate.issued.is_some() {
         format!("{source}, {state}, until {expires}")
     } else {
         format!("{source}, {state}")
@@ -174,7 +177,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 }
                 (Some(host), files) => set_console(&v1::ConsoleCertificateSet { host, files }, app).await?,
             };
-            app.out.data(&certificate, |it| fields(it.details()))
+            app.out.data(&certificate, |certificate| fields(certificate.details()))
         }
     }
 }
@@ -208,7 +211,7 @@ pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
             .ok_or("being ordered".into()))
     })
     .await?;
-    match found.acme_wildcard.as_ref().and_then(|it| it.failure.as_ref()) {
+    match found.acme_wildcard.as_ref().and_then(|wildcard| wildcard.failure.as_ref()) {
         None => Ok(found),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", found.domain))
             .because(why)
@@ -216,15 +219,15 @@ pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
     }
 }
 
-fn is_order_over(it: &Certificate) -> bool {
-    it.issued.is_some() && !it.interim || it.failure.is_some()
+fn is_order_over(certificate: &Certificate) -> bool {
+    certificate.issued.is_some() && !certificate.interim || certificate.failure.is_some()
 }
 
 /// Fails if the certificate's ACME order has failed. For the error's remedy, `target` is the address that the
 /// host name must resolve to, and `command` retries the order.
-fn check_order(it: &Certificate, target: &str, command: &str) -> Result<()> {
-    let host = &it.host;
-    match it.failure.as_ref().filter(|_| it.issued.is_none() || it.interim) {
+fn check_order(certificate: &Certificate, target: &str, command: &str) -> Result<()> {
+    let host = &certificate.host;
+    match certificate.failure.as_ref().filter(|_| certificate.issued.is_none() || certificate.interim) {
         None => Ok(()),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
             .because(why)
@@ -238,9 +241,10 @@ pub fn host(route: &str) -> String {
 }
 
 async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<T>>> {
-    let query = v1::ListQuery { project: project.map(|it| it.id.clone()), ..v1::ListQuery::default() };
+    let query =
+        v1::ListQuery { project: project.map(|project| project.id.clone()), ..v1::ListQuery::default() };
     let client = app.client().await?;
-    app.all(query, |query| client.list_resources(query), |it| &it.name).await
+    app.all(query, |query| client.list_resources(query), |certificate| &certificate.name).await
 }
 
 pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<Certificate>>> {
@@ -260,11 +264,14 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
 }
 
 pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App) -> Result<()> {
-    let Some(found) = of_project(project, app).await?.into_iter().find(|it| it.spec.host == name) else {
+    let Some(found) =
+        of_project(project, app).await?.into_iter().find(|certificate| certificate.spec.host == name)
+    else {
         return Ok(());
     };
-    let of_apps = all::<v1::App>(project, app).await?.into_iter().flat_map(|it| it.spec.routes);
-    let of_balancers = all::<LoadBalancer>(project, app).await?.into_iter().flat_map(|it| it.spec.routes);
+    let of_apps = all::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
+    let of_balancers =
+        all::<LoadBalancer>(project, app).await?.into_iter().flat_map(|balancer| balancer.spec.routes);
     if !of_apps.chain(of_balancers).any(|route| host(&route) == name) {
         app.client().await?.delete_resource::<Certificate>(&found.id, None).await?;
         app.out.talk(format!("The certificate of {name} is deleted."));

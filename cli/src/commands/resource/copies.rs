@@ -143,7 +143,7 @@ where
             if offset < end { Err(silent()) } else { Ok(()) }
         };
         let outcome: Result<()> = rest.await;
-        if !outcome.as_ref().is_err_and(|it| it.exit == Exit::Unavailable)
+        if !outcome.as_ref().is_err_and(|error| error.exit == Exit::Unavailable)
             || received_at.elapsed() >= app.wait_limit()
         {
             bar.finish_and_clear();

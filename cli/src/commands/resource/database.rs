@@ -268,9 +268,13 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
     // replica, and a switchover would close those clients' sessions.
     let database = wait::until(app, "the switchover", &format!("scpctl db show {id}"), async || {
         let database = client.get_resource::<Database>(&id, None).await?;
-        let starting =
-            database.spec.members.iter().find(|it| it.confirmed && it.up && it.phase == "starting");
-        let awaited = starting.map(|it| format!("the replica on {} does not follow yet", it.node.name));
+        let starting = database
+            .spec
+            .members
+            .iter()
+            .find(|member| member.confirmed && member.up && member.phase == "starting");
+        let awaited =
+            starting.map(|member| format!("the replica on {} does not follow yet", member.node.name));
         Ok(awaited.map_or(Ok(database), Err))
     })
     .await

@@ -93,7 +93,10 @@ impl Shown for FloatingIp {
 
 /// Formats the forwards as `tcp:443 to web, tcp:2222 to db:22`.
 fn forwards(floating: &FloatingIp) -> String {
-    let told = floating.forwards.iter().map(|it| forward(&it.port, it.to, &name_of(it.vm.as_ref())));
+    let told = floating
+        .forwards
+        .iter()
+        .map(|forwarded| forward(&forwarded.port, forwarded.to, &name_of(forwarded.vm.as_ref())));
     told.collect::<Vec<_>>().join(", ")
 }
 

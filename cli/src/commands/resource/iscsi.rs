@@ -112,8 +112,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Create(order) => create(order, app).await,
         Command::Credentials { name } => {
             let chap = app.client().await?.iscsi_credentials(name, app.within(name).as_deref()).await?;
-            app.out.data(&chap, |it: &ChapCredentials| {
-                fields([("user", it.user.clone()), ("password", it.password.clone())])
+            app.out.data(&chap, |credentials: &ChapCredentials| {
+                fields([("user", credentials.user.clone()), ("password", credentials.password.clone())])
             })
         }
         Command::Allow { name, ranges } => {

@@ -158,7 +158,7 @@ impl Options {
         };
         LoadBalancerChange {
             round_robin: self.round_robin,
-            monitor: Some(monitor).filter(|it| *it != HealthMonitor::default()),
+            monitor: Some(monitor).filter(|monitor| *monitor != HealthMonitor::default()),
             member_port: self.member_port,
             selector: (!self.selector.is_empty()).then(|| self.selector.iter().cloned().collect()),
             health_path: self.health_path.clone(),
@@ -218,8 +218,9 @@ impl Shown for LoadBalancer {
     }
 }
 
-fn timing(it: &HealthMonitor) -> Option<String> {
-    let (interval, timeout, rise, fall) = (it.interval_s?, it.timeout_s?, it.rise?, it.fall?);
+fn timing(monitor: &HealthMonitor) -> Option<String> {
+    let (interval, timeout, rise, fall) =
+        (monitor.interval_s?, monitor.timeout_s?, monitor.rise?, monitor.fall?);
     Some(format!("every {interval} s, timeout {timeout} s, rise {rise}, fall {fall}"))
 }
 
@@ -262,26 +263,27 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 /// Finishes a change: provides certificates for added routes, deletes those of removed routes, and waits if
 /// requested.
-async fn finish(it: &Resource<LoadBalancer>, change: &LoadBalancerChange, app: &App) -> Result<()> {
+async fn finish(resource: &Resource<LoadBalancer>, change: &LoadBalancerChange, app: &App) -> Result<()> {
     for route in &change.add_routes {
-        let set = certificate::provide(&certificate::host(route), it.project.as_ref(), None, app).await?;
+        let set =
+            certificate::provide(&certificate::host(route), resource.project.as_ref(), None, app).await?;
         if let Some(set) = set.filter(|_| app.global.wait) {
             certificate::issued(&set, app).await?;
         }
     }
     for route in &change.remove_routes {
-        certificate::delete_if_unused(&certificate::host(route), it.project.as_ref(), app).await?;
+        certificate::delete_if_unused(&certificate::host(route), resource.project.as_ref(), app).await?;
     }
     if app.global.wait {
         let client = app.client().await?;
-        crate::wait::until(app, &it.name, &format!("scpctl lb show {}", it.id), async || {
-            let members = client.load_balancer_health(&it.id, None).await?.members;
+        crate::wait::until(app, &resource.name, &format!("scpctl lb show {}", resource.id), async || {
+            let members = client.load_balancer_health(&resource.id, None).await?.members;
             let serves = members.is_empty() || members.iter().any(|member| member.healthy == Some(true));
             Ok(serves.then_some(()).ok_or("no member has passed its health check".into()))
         })
         .await?;
     }
-    app.out.data(it, show)
+    app.out.data(resource, show)
 }
 
 #[derive(serde::Serialize)]
@@ -295,15 +297,15 @@ async fn show_health(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     let balancer = client.get_resource::<LoadBalancer>(name, app.within(name).as_deref()).await?;
     let health = client.load_balancer_health(&balancer.id, None).await?.members;
-    let row = |it: &MemberHealth| {
-        let word = match it.healthy {
+    let row = |health: &MemberHealth| {
+        let word = match health.healthy {
             Some(true) => "healthy",
             Some(false) => "unhealthy",
             None => "unknown: just added, not running, or its node does not answer",
         };
-        [it.vm.name.clone(), word.into()]
+        [health.vm.name.clone(), word.into()]
     };
-    app.out.data(&WithHealth { balancer, health }, |it| {
-        format!("{}\n{}", show(&it.balancer), table(["MEMBER", "HEALTH"], it.health.iter().map(row)))
+    app.out.data(&WithHealth { balancer, health }, |shown| {
+        format!("{}\n{}", show(&shown.balancer), table(["MEMBER", "HEALTH"], shown.health.iter().map(row)))
     })
 }

@@ -118,8 +118,8 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
         Verb::List { all_projects, label } => {
             let query = label.of(app.list_query(*all_projects || T::IS_OF_CITY));
             let page = |query| client.list_resources::<T>(query);
-            let mut all = app.all(query, page, |it| &it.name).await?;
-            all.retain(|it| it.spec.is_listed());
+            let mut all = app.all(query, page, |resource| &resource.name).await?;
+            all.retain(|resource| resource.spec.is_listed());
             if all.is_empty() && label.selector.is_none() {
                 app.out.talk(format!("There is no {} yet. Create one: scpctl {}", T::WORD, T::CREATE));
             }
@@ -146,22 +146,28 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
     }
     let mut deletions = Vec::new();
     if let Some(loss) = T::LOSS {
-        let targets = found.iter().filter_map(|it| {
-            let (id, name, is_protected) = (&it.id, &it.name, it.protected);
-            Some(Target { id, name, project: it.project.as_ref()?, has_lasting_data: true, is_protected })
+        let targets = found.iter().filter_map(|resource| {
+            let (id, name, is_protected) = (&resource.id, &resource.name, resource.protected);
+            Some(Target {
+                id,
+                name,
+                project: resource.project.as_ref()?,
+                has_lasting_data: true,
+                is_protected,
+            })
         });
         let noun = Noun { collection: T::PATH, loss, needs_yes: T::NEEDS_YES };
         deletions = deletion::confirm(app, &noun, &targets.collect::<Vec<_>>(), options).await?;
     }
-    for (at, (name, it)) in names.iter().zip(&found).enumerate() {
+    for (at, (name, resource)) in names.iter().zip(&found).enumerate() {
         let deletion = deletions.get(at);
         match deletion.is_some_and(|deletion| deletion.skips_trash) {
-            true => client.delete_for_good(T::PATH, &it.id).await?,
-            false => client.delete_resource::<T>(&it.id, None).await?,
+            true => client.delete_for_good(T::PATH, &resource.id).await?,
+            false => client.delete_resource::<T>(&resource.id, None).await?,
         }
-        let remark = deletion.map(|deletion| deletion.remark(&it.id)).unwrap_or_default();
+        let remark = deletion.map(|deletion| deletion.remark(&resource.id)).unwrap_or_default();
         app.out.talk(format!("The {} {name} is deleted.{remark}", T::WORD));
-        it.spec.left_behind().into_iter().for_each(|remark| app.out.talk(remark));
+        resource.spec.left_behind().into_iter().for_each(|remark| app.out.talk(remark));
     }
     Ok(())
 }
@@ -231,34 +237,35 @@ pub fn rows<T: Shown>(all: &[Resource<T>]) -> String {
     let [first, second, third] = T::COLUMNS;
     table(
         ["NAME", first, second, third, "PROJECT", "ID"],
-        all.iter().map(|it| {
-            let [first, second, third] = it.spec.columns();
-            let project = it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default();
-            [it.name.clone(), first, second, third, project, it.id.clone()]
+        all.iter().map(|resource| {
+            let [first, second, third] = resource.spec.columns();
+            let project = resource.project.as_ref().map(|project| project.name.clone()).unwrap_or_default();
+            [resource.name.clone(), first, second, third, project, resource.id.clone()]
         }),
     )
 }
 
-pub fn show<T: Shown>(it: &Resource<T>) -> String {
-    let project = it.project.as_ref().map_or_else(|| "(the city)".into(), |project| project.name.clone());
-    let head = [("name", it.name.clone()), ("id", it.id.clone()), ("project", project)];
+pub fn show<T: Shown>(resource: &Resource<T>) -> String {
+    let project =
+        resource.project.as_ref().map_or_else(|| "(the city)".into(), |project| project.name.clone());
+    let head = [("name", resource.name.clone()), ("id", resource.id.clone()), ("project", project)];
     fields(
         head.into_iter()
-            .chain(it.spec.details())
-            .chain([("created", it.created_at.to_string())])
-            .chain(deletion::row(it.protected))
-            .chain(label::row(&it.labels))
-            .chain(super::annotate::rows(it.annotations.as_ref())),
+            .chain(resource.spec.details())
+            .chain([("created", resource.created_at.to_string())])
+            .chain(deletion::row(resource.protected))
+            .chain(label::row(&resource.labels))
+            .chain(super::annotate::rows(resource.annotations.as_ref())),
     )
 }
 
 /// Joins the names with commas.
 fn names(references: &[v1::Reference]) -> String {
-    references.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")
+    references.iter().map(|reference| reference.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 fn name(reference: Option<&v1::Reference>) -> String {
-    reference.map(|it| it.name.clone()).unwrap_or_default()
+    reference.map(|reference| reference.name.clone()).unwrap_or_default()
 }
 
 pub fn yes_no(is_so: bool) -> String {

@@ -125,7 +125,7 @@ impl Shown for Network {
     fn details(&self) -> Vec<(&'static str, String)> {
         let [ranges, router, ports] = self.columns();
         let mut rows = vec![("ranges", ranges), ("router", router), ("ports", ports)];
-        rows.extend(self.external_network.iter().map(|it| ("bridged to", it.name.clone())));
+        rows.extend(self.external_network.iter().map(|network| ("bridged to", network.name.clone())));
         [rows, NetworkOptions::rows(&self.settings)].concat()
     }
 }
@@ -160,7 +160,10 @@ fn allowed(egress: &Egress) -> String {
     if egress.allowed.is_empty() {
         return format!("Project {project} has no allowances in the servers' network.\n");
     }
-    let rows = egress.allowed.iter().map(|it| [project.clone(), it.to.clone(), it.protocol.clone()]);
+    let rows = egress
+        .allowed
+        .iter()
+        .map(|allowance| [project.clone(), allowance.to.clone(), allowance.protocol.clone()]);
     table(["PROJECT", "TO", "PROTOCOL"], rows)
 }
 

@@ -34,8 +34,8 @@ impl NetworkOptions {
         NetworkSettings { enabled: self.enabled, port_security: self.port_security }
     }
 
-    pub fn rows(it: &NetworkSettings) -> Rows {
-        rows(&[("enabled", it.enabled), ("port security", it.port_security)], &[])
+    pub fn rows(settings: &NetworkSettings) -> Rows {
+        rows(&[("enabled", settings.enabled), ("port security", settings.port_security)], &[])
     }
 }
 
@@ -69,9 +69,13 @@ impl SubnetOptions {
         }
     }
 
-    pub fn rows(it: &SubnetSettings) -> Rows {
-        let lists = [("DNS servers", &it.dns_servers), ("pools", &it.pools), ("routes", &it.routes)];
-        rows(&[("default route", it.default_route), ("DHCP", it.dhcp)], &lists)
+    pub fn rows(settings: &SubnetSettings) -> Rows {
+        let lists = [
+            ("DNS servers", &settings.dns_servers),
+            ("pools", &settings.pools),
+            ("routes", &settings.routes),
+        ];
+        rows(&[("default route", settings.default_route), ("DHCP", settings.dhcp)], &lists)
     }
 }
 
@@ -90,9 +94,12 @@ impl RouterOptions {
         RouterSettings { enabled: self.enabled, external_network: None, routes: list(self.routes.as_ref()) }
     }
 
-    pub fn rows(it: &RouterSettings) -> Rows {
-        let external = it.external_network.clone().map(|name| vec![name]);
-        rows(&[("enabled", it.enabled)], &[("external network", &external), ("routes", &it.routes)])
+    pub fn rows(settings: &RouterSettings) -> Rows {
+        let external = settings.external_network.clone().map(|name| vec![name]);
+        rows(
+            &[("enabled", settings.enabled)],
+            &[("external network", &external), ("routes", &settings.routes)],
+        )
     }
 }
 
@@ -122,10 +129,10 @@ impl PortOptions {
         }
     }
 
-    pub fn rows(it: &PortSettings) -> Rows {
+    pub fn rows(settings: &PortSettings) -> Rows {
         rows(
-            &[("enabled", it.enabled), ("port security", it.port_security)],
-            &[("address pairs", &it.address_pairs)],
+            &[("enabled", settings.enabled), ("port security", settings.port_security)],
+            &[("address pairs", &settings.address_pairs)],
         )
     }
 }

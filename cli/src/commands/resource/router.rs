@@ -87,7 +87,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Connect(Networks { router, networks, subnet }) => {
             let connect_subnets =
-                subnet.iter().map(|it| RouterInterface { subnet: it.clone(), port: None }).collect();
+                subnet.iter().map(|subnet| RouterInterface { subnet: subnet.clone(), port: None }).collect();
             let change =
                 RouterChange { connect: networks.clone(), connect_subnets, ..RouterChange::default() };
             super::change::<Router>(app, router, &change).await

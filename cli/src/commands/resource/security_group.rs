@@ -84,8 +84,8 @@ impl Rules {
 fn egress_lines(rules: &[GroupRule]) -> String {
     let egress = || rules.iter().filter(|rule| rule.egress);
     let line = |rule: &GroupRule| {
-        let has_twin =
-            egress().any(|it| (&it.allow, &it.peer) == (&rule.allow, &rule.peer) && it.ipv6 != rule.ipv6);
+        let has_twin = egress()
+            .any(|other| (&other.allow, &other.peer) == (&rule.allow, &rule.peer) && other.ipv6 != rule.ipv6);
         let family = if rule.ipv6 == Some(true) { "::/0" } else { "0.0.0.0/0" };
         match rule.peer.as_deref().or((!has_twin).then_some(family)) {
             Some(to) => format!("{} to {to}", rule.allow),
@@ -98,7 +98,7 @@ fn egress_lines(rules: &[GroupRule]) -> String {
 
 fn descriptions(rules: &[GroupRule]) -> Option<(&'static str, String)> {
     let described = rules.iter().filter(|rule| !rule.description.is_empty());
-    let lines: BTreeSet<_> = described.map(|it| format!("{}: {}", it.allow, it.description)).collect();
+    let lines: BTreeSet<_> = described.map(|rule| format!("{}: {}", rule.allow, rule.description)).collect();
     (!lines.is_empty()).then(|| ("rule descriptions", Vec::from_iter(lines).join("\n")))
 }
 

@@ -124,7 +124,7 @@ impl Shown for Share {
 
     fn columns(&self) -> [String; 3] {
         let [size, copies, _] = self.0.columns();
-        [size, copies, self.0.share.as_ref().and_then(|it| it.address.clone()).unwrap_or_default()]
+        [size, copies, self.0.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {

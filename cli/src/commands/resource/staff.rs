@@ -22,7 +22,7 @@ impl StaffOptions {
     pub fn change(&self) -> Option<StaffOnly> {
         let list = |given: &Option<Vec<String>>| given.clone().or_else(|| self.no_staff_only.then(Vec::new));
         let change = StaffOnly { groups: list(&self.staff_group), networks: list(&self.staff_network) };
-        Some(change).filter(|it| *it != StaffOnly::default())
+        Some(change).filter(|change| *change != StaffOnly::default())
     }
 
     /// Merges these options into the staff-only rule that a new application inherits. The options take precedence.
@@ -42,8 +42,8 @@ pub fn describe(rule: Option<&StaffOnly>) -> String {
     let Some(StaffOnly { groups, networks }) = rule else { return "everybody".into() };
     let part = |label: &str, list: &Option<Vec<String>>| {
         list.as_ref()
-            .filter(|it| !it.is_empty())
-            .map(|it| format!(", {label} {}", it.join(" or ")))
+            .filter(|names| !names.is_empty())
+            .map(|names| format!(", {label} {}", names.join(" or ")))
             .unwrap_or_default()
     };
     format!("staff only{}{}", part("members of", groups), part("from", networks))

@@ -208,11 +208,11 @@ impl Shown for Volume {
             ("image", name_of(self.image.as_ref())),
             ("encrypted", crate::commands::encryption::state(self.encryption)),
         ];
-        rows.extend(self.snapshots_mib.map(|it| ("snapshots", format!("{} in each replica", mib(it)))));
+        rows.extend(self.snapshots_mib.map(|size| ("snapshots", format!("{} in each replica", mib(size)))));
         rows.extend(self.former_contents.as_ref().map(|image| ("former contents", image.name.clone())));
         rows.extend(super::volume_check::details(self));
         match &self.share {
-            Some(it) => rows.extend(share::details(self, it)),
+            Some(exported) => rows.extend(share::details(self, exported)),
             None => rows.extend([
                 ("vm", vm),
                 ("boots the vm", yes_no(self.boots)),
@@ -332,8 +332,11 @@ async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
     let remedy = format!("if too little of the file is left, restore a backup: scpctl backup list {volume}");
     let accepted = wait::until(app, volume, &remedy, async || {
         let found = client.get_resource::<Volume>(&id, None).await?;
-        let replica =
-            found.spec.replicas.iter().find(|it| it.node.name == node || it.node.id.starts_with(node));
+        let replica = found
+            .spec
+            .replicas
+            .iter()
+            .find(|replica| replica.node.name == node || replica.node.id.starts_with(node));
         let defect = replica.and_then(|replica| replica.defect.clone());
         Ok(defect.map_or(Ok(found), |defect| Err(format!("the replica on {node} {defect}"))))
     })

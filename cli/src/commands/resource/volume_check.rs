@@ -21,8 +21,9 @@ fn sum(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> u64 {
 
 /// Formats block counts as "3 on n1, 1 on n2", or returns `None` if no replica has such blocks.
 fn by_node(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> Option<String> {
-    let replicas = volume.replicas.iter().filter(|it| count(it) > 0);
-    let parts: Vec<String> = replicas.map(|it| format!("{} on {}", count(it), it.node.name)).collect();
+    let replicas = volume.replicas.iter().filter(|replica| count(replica) > 0);
+    let parts: Vec<String> =
+        replicas.map(|replica| format!("{} on {}", count(replica), replica.node.name)).collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
@@ -32,21 +33,26 @@ fn is_qcow2(replica: &VolumeReplica) -> bool {
 
 /// The progress of the replica that is being converted, encrypted or flattened.
 pub(super) fn conversion(volume: &Volume) -> Option<String> {
-    let mut replicas = volume.replicas.iter().filter(|it| it.up);
-    replicas.find_map(|it| Some(format!("{} % copied on {}", it.converted_percent?, it.node.name)))
+    let mut replicas = volume.replicas.iter().filter(|replica| replica.up);
+    replicas
+        .find_map(|replica| Some(format!("{} % copied on {}", replica.converted_percent?, replica.node.name)))
 }
 
 pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, String)> {
-    let old: Vec<&str> =
-        volume.replicas.iter().filter(|it| is_qcow2(it)).map(|it| it.node.name.as_str()).collect();
+    let old: Vec<&str> = volume
+        .replicas
+        .iter()
+        .filter(|replica| is_qcow2(replica))
+        .map(|replica| replica.node.name.as_str())
+        .collect();
     let rows = [
         (
             "without checksums",
             (!old.is_empty()).then(|| format!("on {} (not converted yet)", old.join(", "))),
         ),
         ("conversion", conversion(volume)),
-        ("damaged blocks", by_node(volume, |it| it.damaged_blocks)),
-        ("repaired blocks", by_node(volume, |it| it.repaired_blocks)),
+        ("damaged blocks", by_node(volume, |replica| replica.damaged_blocks)),
+        ("repaired blocks", by_node(volume, |replica| replica.repaired_blocks)),
         ("IOPS limit", volume.iops_limit.map(|limit| limit.to_string())),
         ("bandwidth limit", volume.mib_per_s_limit.map(|limit| format!("{limit} MiB/s"))),
     ];
@@ -62,12 +68,12 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     let after = wait::until(app, "the check", &format!("scpctl volume show {name}"), async || {
         let volume = client.get_resource::<Volume>(&before.id, None).await?;
         let replicas = &volume.spec.replicas;
-        let reading = replicas.iter().filter(is_pending).find(|it| it.up && !is_qcow2(it));
-        let damaged = sum(&volume.spec, |it| it.damaged_blocks);
+        let reading = replicas.iter().filter(is_pending).find(|replica| replica.up && !is_qcow2(replica));
+        let damaged = sum(&volume.spec, |replica| replica.damaged_blocks);
         if reading.is_some() || damaged != progress.get().0 {
             progress.set((damaged, Instant::now()));
         }
-        let has_source = is_clone(&volume.spec) || replicas.iter().filter(|it| it.up).count() > 1;
+        let has_source = is_clone(&volume.spec) || replicas.iter().filter(|replica| replica.up).count() > 1;
         let may_repair = has_source && progress.get().1.elapsed() < REPAIRED_WITHIN;
         let state = match reading {
             Some(replica) => Some(format!("reading the replica on {}", replica.node.name)),
@@ -77,7 +83,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     })
     .await?;
     app.out.data(&after, super::show)?;
-    if let Some(damaged) = by_node(&after.spec, |it| it.damaged_blocks) {
+    if let Some(damaged) = by_node(&after.spec, |replica| replica.damaged_blocks) {
         let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
         let wait = if is_clone(&after.spec) {
             "Repeat the check first: an image's repair can take minutes. "
@@ -95,8 +101,8 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         let error = CliError::failed(format!("the replica on {} was not checked: {why}", replica.node.name));
         return Err(error.remedy(format!("Repeat the check later: scpctl volume check {name}")));
     }
-    let repaired =
-        sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
+    let repaired = sum(&after.spec, |replica| replica.repaired_blocks)
+        .saturating_sub(sum(&before.spec, |replica| replica.repaired_blocks));
     let is_compared = compare(app, name, &after.id).await?;
     app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
     app.out.talk(match is_compared {

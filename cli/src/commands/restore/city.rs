@@ -27,14 +27,14 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
         return app.out.data(&started, operation::show);
     }
     let ended = operation::follow_through_outages(started, app).await?;
-    app.out.data(&ended, |it| {
-        format!("The recovery of {} is complete, and the restored services answer.\n", it.name)
+    app.out.data(&ended, |ended| {
+        format!("The recovery of {} is complete, and the restored services answer.\n", ended.name)
     })
 }
 
 async fn has_target(app: &App) -> bool {
     let targets = async { Client::unix(app.socket())?.list_backup_targets().await };
-    targets.await.is_ok_and(|it| !it.items.is_empty())
+    targets.await.is_ok_and(|list| !list.items.is_empty())
 }
 
 /// Reports to the city that this server has added its disks. If the city is being rebuilt from backups,

@@ -76,7 +76,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         spinner.finish_and_clear();
         match entries.first_mut() {
             Some(top) if top.kind != SavedFileKind::Directory => top.path = SavedPath::Text(name),
-            Some(_) | None => entries.retain(|it| it.path.as_path() != Path::new("")),
+            Some(_) | None => entries.retain(|entry| entry.path.as_path() != Path::new("")),
         }
         return app.out.data(&entries, |all| table(["MODIFIED", "SIZE", "NAME"], all.iter().map(row)));
     }
@@ -104,7 +104,7 @@ async fn interrupted() -> std::io::Result<()> {
 fn local_name(path: &str, origin: &FilesOrigin) -> String {
     let windows = from_windows(path).filter(|_| matches!(origin.kind.as_str(), "vm" | "volume"));
     let names = [windows.as_deref().unwrap_or(path), origin.name.as_str()];
-    names.into_iter().find_map(|it| Path::new(it).file_name()?.to_str()).unwrap_or("files").to_owned()
+    names.into_iter().find_map(|name| Path::new(name).file_name()?.to_str()).unwrap_or("files").to_owned()
 }
 
 fn row(file: &SavedFile) -> [String; 3] {

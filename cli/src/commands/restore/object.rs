@@ -70,10 +70,13 @@ impl Saved {
         }
         let ended = operation::follow_through_outages(started, app).await?;
         let restored: BackupRestored = workflow::result(ended.report.result)?;
-        app.out.data(&restored, |it| {
-            let (at, took) = (shown(it.at), duration_ms(it.duration_ms));
-            let latest = it.latest_at.map(|at| format!(" to {}", shown(at))).unwrap_or_default();
-            format!("{done} {} {} as of {at}{latest} from {}, in {took}.\n", it.kind, it.name, it.target)
+        app.out.data(&restored, |restored| {
+            let (at, took) = (shown(restored.at), duration_ms(restored.duration_ms));
+            let latest = restored.latest_at.map(|at| format!(" to {}", shown(at))).unwrap_or_default();
+            format!(
+                "{done} {} {} as of {at}{latest} from {}, in {took}.\n",
+                restored.kind, restored.name, restored.target
+            )
         })
     }
 }

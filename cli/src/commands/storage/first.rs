@@ -36,8 +36,9 @@ impl FirstDisks {
                 CliError::not_found(format!("this server has no disk {word}")).remedy(LIST_DISKS)
             })?;
             if device.disk.is_none() {
-                is_unused(HERE, device)
-                    .map_err(|it| if device.empty_with.is_some() { it } else { it.remedy(LIST_DISKS) })?;
+                is_unused(HERE, device).map_err(|error| {
+                    if device.empty_with.is_some() { error } else { error.remedy(LIST_DISKS) }
+                })?;
                 terminal::confirm(&format_question(HERE, device), self.yes)?;
             }
             names.push(device.name.clone());

@@ -133,7 +133,9 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     const SUBJECTS_WITH_SENTENCE: [&str; 5] = ["node", "vm", "volume", "image", "database"];
     let query = v1::EventQuery { newest: true, limit: Some(v1::LIMIT_MAX), ..v1::EventQuery::default() };
     let mut events = client.list_events(&query).await?.items;
-    for event in events.iter_mut().filter(|it| !SUBJECTS_WITH_SENTENCE.contains(&it.subject.kind.as_str())) {
+    for event in
+        events.iter_mut().filter(|event| !SUBJECTS_WITH_SENTENCE.contains(&event.subject.kind.as_str()))
+    {
         event.message.clear();
     }
     Ok(events)
@@ -181,9 +183,9 @@ impl<'a> ApiReader<'a> {
     /// Collects the city's status and each server's list of block devices. The status shows which servers cannot be queried.
     async fn status_and_devices(self) -> Vec<Item> {
         let status = within(self.deadline, async { Ok(self.client.status().await?) }).await;
-        let status = status.map(|mut it| {
-            it.warnings.iter_mut().for_each(omit_recipient);
-            it
+        let status = status.map(|mut status| {
+            status.warnings.iter_mut().for_each(omit_recipient);
+            status
         });
         let devices = status.iter().flat_map(|status| &status.nodes).map(|node| async move {
             let name = format!("devices-{}", node.name);

@@ -194,7 +194,7 @@ fn check_destination(file: &Path) -> Result<()> {
     if file.symlink_metadata().is_ok() {
         return Err(write_error(file, &io::ErrorKind::AlreadyExists.into()));
     }
-    let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::metadata(directory).map(drop).map_err(|error| CliError::file(directory, &error))
 }
 
@@ -248,5 +248,9 @@ fn report(app: &App, file: &Path, size_bytes: u64, items: &[Item]) -> Result<()>
         count(summary.collected.len(), "item"),
         bytes(size_bytes)
     ));
-    if files::is_stdin(file) { Ok(()) } else { app.out.data(&summary, |it| format!("{}\n", it.file)) }
+    if files::is_stdin(file) {
+        Ok(())
+    } else {
+        app.out.data(&summary, |summary| format!("{}\n", summary.file))
+    }
 }

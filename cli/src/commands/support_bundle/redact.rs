@@ -142,7 +142,7 @@ fn tenant_word(text: &str) -> Option<usize> {
     let mut at = 0;
     for word in text.split_inclusive(|c: char| !c.is_ascii_alphabetic()) {
         let letters = word.trim_end_matches(|c: char| !c.is_ascii_alphabetic()).to_ascii_lowercase();
-        if TENANT_WORDS.iter().any(|it| matches!(letters.strip_prefix(*it), Some("" | "s"))) {
+        if TENANT_WORDS.iter().any(|word| matches!(letters.strip_prefix(*word), Some("" | "s"))) {
             return Some(at);
         }
         at += word.len();

@@ -18,7 +18,7 @@ const ALL_HOURS: u64 = (1 << 24) - 1;
 /// Splits a schedule into the name of its time zone and its fields.
 pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
     let split =
-        schedule.trim_start().strip_prefix(ZONE_PREFIX).and_then(|it| it.split_once(char::is_whitespace));
+        schedule.trim_start().strip_prefix(ZONE_PREFIX).and_then(|rest| rest.split_once(char::is_whitespace));
     split.map_or((None, schedule), |(zone, fields)| (Some(zone), fields))
 }
 
@@ -135,7 +135,7 @@ impl Schedule {
         let is_due = |minute: &u64| {
             let local = zone.local(*minute);
             let first = if self.hours == ALL_HOURS { local } else { zone.reached_before(*minute) + 1 };
-            (first..=local).any(|it| self.matches(Timestamp(it * MINUTE_MS)))
+            (first..=local).any(|minute| self.matches(Timestamp(minute * MINUTE_MS)))
         };
         let minutes = after.0 / MINUTE_MS + 1..=now.0 / MINUTE_MS;
         minutes.rev().find(is_due).map(|minute| Timestamp(minute * MINUTE_MS))

@@ -163,7 +163,10 @@ impl Template {
 
     /// The shares that the instances use. A share may occur more than once.
     pub fn shares(&self) -> impl Iterator<Item = ResourceId> {
-        self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))
+        self.persistence
+            .iter()
+            .map(|persistence| persistence.share)
+            .chain(self.mounts.iter().map(|persistence| persistence.share))
     }
 
     /// The databases and shares that the instances use.
@@ -183,7 +186,10 @@ impl Template {
 
     /// The share whose file system the instances use directly, if any. They must run on the node that serves it.
     pub fn local_share(&self) -> Option<ResourceId> {
-        self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
+        self.persistence
+            .as_ref()
+            .filter(|persistence| persistence.access == FileAccess::Local)
+            .map(|persistence| persistence.share)
     }
 
     /// Whether the instances depend on a database or a share.

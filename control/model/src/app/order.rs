@@ -70,7 +70,10 @@ impl EnsureInstance {
 
     /// The share whose file system the instance uses directly, on the share's server.
     pub fn local_share(&self) -> Option<ResourceId> {
-        self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
+        self.persistence
+            .as_ref()
+            .filter(|persistence| persistence.access == FileAccess::Local)
+            .map(|persistence| persistence.share)
     }
 }
 

@@ -158,7 +158,9 @@ pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
     let mut order: Vec<&Name> = Vec::new();
     for _ in 0..services.len() {
         for (name, service) in services {
-            if !order.contains(&name) && service.depends_on.keys().all(|it| order.contains(&it)) {
+            if !order.contains(&name)
+                && service.depends_on.keys().all(|dependency| order.contains(&dependency))
+            {
                 order.push(name);
             }
         }
@@ -173,13 +175,17 @@ impl Program {
     }
 
     pub fn has_service(&self, name: &str) -> bool {
-        self.services.keys().any(|it| it.as_str() == name)
+        self.services.keys().any(|known| known.as_str() == name)
     }
 
     /// The service that receives the application's requests, and without which the application is unavailable.
     pub fn routed_service(&self) -> Option<Name> {
         match self.is_composed() {
-            true => self.services.iter().find(|(_, it)| it.http_port.is_some()).map(|(name, _)| name.clone()),
+            true => self
+                .services
+                .iter()
+                .find(|(_, service)| service.http_port.is_some())
+                .map(|(name, _)| name.clone()),
             false => Name::new(WEB).ok().filter(|_| !self.services.is_empty()),
         }
     }
@@ -204,13 +210,13 @@ impl Program {
 
     /// The distinct images of the services.
     pub fn images(&self) -> BTreeSet<&str> {
-        self.services.values().filter_map(|it| it.image.as_deref()).collect()
+        self.services.values().filter_map(|service| service.image.as_deref()).collect()
     }
 
     /// Whether both programs can use the same build result. Services are compared only by image, so that
     /// changing a setting such as a memory limit does not trigger a build that pulls newer images.
     pub fn builds_like(&self, other: &Self) -> bool {
-        let rest = |it: &Self| Self { services: BTreeMap::new(), ..it.clone() };
+        let rest = |program: &Self| Self { services: BTreeMap::new(), ..program.clone() };
         self.images() == other.images() && rest(self) == rest(other)
     }
 }
@@ -219,7 +225,7 @@ impl Template {
     /// The memory limit of each sandbox of a web instance.
     pub fn memory_limits_mib(&self) -> impl Iterator<Item = u64> {
         let own = (!self.program.is_composed()).then_some(self.memory_mib);
-        self.program.services.values().map(|it| it.memory_mib.unwrap_or(self.memory_mib)).chain(own)
+        self.program.services.values().map(|service| service.memory_mib.unwrap_or(self.memory_mib)).chain(own)
     }
 
     /// Memory that one web instance uses on its node and in the quota.

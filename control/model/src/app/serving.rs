@@ -85,12 +85,12 @@ fn is_digits(text: &str) -> bool {
 /// Strips the last suffix from a file name if it is one of [`ENDINGS`].
 fn without_ending(name: &str) -> Option<&str> {
     let (start, ending) = name.rsplit_once(['.', '-'])?;
-    (is_digits(ending) || words(ENDINGS).any(|it| it == ending)).then_some(start)
+    (is_digits(ending) || words(ENDINGS).any(|word| word == ending)).then_some(start)
 }
 
 fn is_copy_of_code(name: &str) -> bool {
     let ending = name.rsplit_once(".php").and_then(|(_, rest)| rest.strip_prefix(['.', '_', '-']));
-    ending.is_some_and(|ending| is_digits(ending) || words(COPIES_OF_CODE).any(|it| it == ending))
+    ending.is_some_and(|ending| is_digits(ending) || words(COPIES_OF_CODE).any(|word| word == ending))
 }
 
 impl Private {
@@ -100,11 +100,12 @@ impl Private {
         let name = path.rsplit('/').next().unwrap_or_default();
         let has_extension = |list: &str| {
             let mut forms = std::iter::successors(Some(name), |name| without_ending(name));
-            forms.any(|form| form.rsplit_once('.').is_some_and(|(_, own)| words(list).any(|it| it == own)))
+            forms
+                .any(|form| form.rsplit_once('.').is_some_and(|(_, own)| words(list).any(|word| word == own)))
         };
-        let listed = LIST
-            .iter()
-            .find(|(_, extensions, names)| words(names).any(|it| it == name) || has_extension(extensions));
+        let listed = LIST.iter().find(|(_, extensions, names)| {
+            words(names).any(|word| word == name) || has_extension(extensions)
+        });
         let is_backup = name.ends_with(['~', '#']) || is_copy_of_code(name);
         let is_hidden = path.split('/').any(|part| part.starts_with('.') && part != WELL_KNOWN);
         listed.map(|it| it.0).or(is_backup.then_some(Self::Backup)).or(is_hidden.then_some(Self::Hidden))

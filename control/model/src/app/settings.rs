@@ -96,12 +96,13 @@ impl AppSettings {
 
     /// The login of the outbound proxy, and the mail relay's client secret.
     pub fn outbound_secrets(&self) -> impl Iterator<Item = &String> {
-        let oauth = self.mail.iter().flat_map(|relay| &relay.oauth).map(|it| &it.client_secret);
+        let oauth = self.mail.iter().flat_map(|relay| &relay.oauth).map(|oauth| &oauth.client_secret);
         self.outbound_proxy.iter().flat_map(|proxy| &proxy.login).chain(oauth)
     }
 
     pub fn outbound_secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let oauth = self.mail.iter_mut().flat_map(|relay| &mut relay.oauth).map(|it| &mut it.client_secret);
+        let oauth =
+            self.mail.iter_mut().flat_map(|relay| &mut relay.oauth).map(|oauth| &mut oauth.client_secret);
         self.outbound_proxy.iter_mut().flat_map(|proxy| &mut proxy.login).chain(oauth)
     }
 
@@ -164,13 +165,13 @@ impl Acme {
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &String> {
-        let keys = self.external_account.iter().chain(self.dns.iter().map(|it| &it.key));
-        self.account.iter().chain(keys.map(|it| &it.secret))
+        let keys = self.external_account.iter().chain(self.dns.iter().map(|dns| &dns.key));
+        self.account.iter().chain(keys.map(|key| &key.secret))
     }
 
     pub fn keys_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let keys = self.external_account.iter_mut().chain(self.dns.iter_mut().map(|it| &mut it.key));
-        self.account.iter_mut().chain(keys.map(|it| &mut it.secret))
+        let keys = self.external_account.iter_mut().chain(self.dns.iter_mut().map(|dns| &mut dns.key));
+        self.account.iter_mut().chain(keys.map(|key| &mut key.secret))
     }
 }
 
@@ -252,7 +253,7 @@ impl AppSupport {
     /// describes. The OS release is ignored for Node.js, which is often installed from its upstream packages.
     pub fn has_language(&self, recipe: &Recipe) -> bool {
         let Software::Language(runtime) = recipe.software else { return false };
-        let has_version = self.runtimes.get(&runtime).is_some_and(|it| recipe.has_version(it));
+        let has_version = self.runtimes.get(&runtime).is_some_and(|runtime| recipe.has_version(runtime));
         has_version && (self.is_of(recipe.suite) || runtime == Runtime::Node)
     }
 

@@ -50,7 +50,9 @@ impl AppStatus {
     /// The web instances of a release that are not draining.
     pub fn web_of(&self, release: u64) -> impl Iterator<Item = (Epoch, &Instance)> {
         let all = self.instances.iter().map(|(epoch, instance)| (*epoch, instance));
-        all.filter(move |(_, it)| it.release == release && it.is_web() && it.draining_since.is_none())
+        all.filter(move |(_, instance)| {
+            instance.release == release && instance.is_web() && instance.draining_since.is_none()
+        })
     }
 
     /// The newest release, which matches the application's current template.

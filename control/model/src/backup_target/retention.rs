@@ -46,7 +46,8 @@ impl Series<'_> {
     fn periods(&self, count: u16, length_ms: u64, number: fn(Timestamp) -> u64) -> Vec<Vec<usize>> {
         let mut periods = BTreeMap::<u64, Vec<usize>>::new();
         for (position, (from, until)) in self.backups.iter().enumerate().filter(|(_, it)| it.1 <= self.now) {
-            (number(*from)..=number(*until)).for_each(|it| periods.entry(it).or_default().push(position));
+            (number(*from)..=number(*until))
+                .for_each(|period| periods.entry(period).or_default().push(position));
         }
         let count = u64::from(count);
         let expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
@@ -66,7 +67,7 @@ fn week(at: Timestamp) -> u64 {
 
 fn month(at: Timestamp) -> u64 {
     let date = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
-    date.map_or(0, |it| u64::from(it.year().unsigned_abs()) * 12 + u64::from(u8::from(it.month())))
+    date.map_or(0, |date| u64::from(date.year().unsigned_abs()) * 12 + u64::from(u8::from(date.month())))
 }
 
 impl BackupRetention {
@@ -87,21 +88,21 @@ impl BackupRetention {
     /// backup.
     pub fn retained(self, backups: &[RestoreRange], every_ms: u64, now: Timestamp) -> BTreeSet<usize> {
         let series = Series { backups, every_ms, now };
-        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|it| backups[*it].1 > now).collect();
+        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|index| backups[*index].1 > now).collect();
         let days = series.periods(self.days.max(1), DAY_MS, day);
         for of_day in &days {
             kept.extend(of_day.first().into_iter().chain(of_day.last()));
-            kept.extend(of_day.iter().filter(|it| backups[**it].0 < backups[**it].1));
+            kept.extend(of_day.iter().filter(|index| backups[**index].0 < backups[**index].1));
         }
         let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
         let mut hours = BTreeSet::new();
-        kept.extend(recent.iter().filter(|it| hours.insert(backups[**it].1.0 / HOUR_MS)));
+        kept.extend(recent.iter().filter(|index| hours.insert(backups[**index].1.0 / HOUR_MS)));
         kept.extend(recent.iter().rev().take(RECENT_KEPT));
         if self.weeks > 0 {
-            kept.extend(series.periods(self.weeks, WEEK_MS, week).iter().map(|it| it[0]));
+            kept.extend(series.periods(self.weeks, WEEK_MS, week).iter().map(|period| period[0]));
         }
         if self.months > 0 {
-            kept.extend(series.periods(self.months, MONTH_MS, month).iter().map(|it| it[0]));
+            kept.extend(series.periods(self.months, MONTH_MS, month).iter().map(|period| period[0]));
         }
         kept
     }
@@ -122,8 +123,8 @@ impl FromStr for BackupRetention {
                 "y" | "years" => (&mut retention.months, 12),
                 _ => return Err(FORM),
             };
-            let count = number.parse::<u16>().ok().and_then(|it| it.checked_mul(scale));
-            *field = count.filter(|it| *it > 0 && *field == 0).ok_or(FORM)?;
+            let count = number.parse::<u16>().ok().and_then(|count| count.checked_mul(scale));
+            *field = count.filter(|count| *count > 0 && *field == 0).ok_or(FORM)?;
         }
         Ok(retention)
     }

@@ -75,11 +75,13 @@ impl TargetLocation {
     pub fn is_on_site(&self) -> bool {
         let Some(host) = self.host() else { return matches!(self, Self::Folder { .. }) };
         match host.parse::<IpAddr>() {
-            Ok(IpAddr::V4(it)) => it.is_private() || it.is_loopback(),
-            Ok(IpAddr::V6(it)) => it.is_unique_local() || it.is_loopback(),
+            Ok(IpAddr::V4(ip)) => ip.is_private() || ip.is_loopback(),
+            Ok(IpAddr::V6(ip)) => ip.is_unique_local() || ip.is_loopback(),
             Err(_) => {
                 !host.contains('.')
-                    || [".local", ".lan", ".internal", ".home.arpa"].iter().any(|it| host.ends_with(it))
+                    || [".local", ".lan", ".internal", ".home.arpa"]
+                        .iter()
+                        .any(|suffix| host.ends_with(suffix))
             }
         }
     }
@@ -87,7 +89,7 @@ impl TargetLocation {
 
 /// Removes empty components and leading and trailing slashes.
 fn normalised(path: &str) -> Result<String, &'static str> {
-    let parts: Vec<&str> = path.split('/').filter(|it| !matches!(*it, "" | ".")).collect();
+    let parts: Vec<&str> = path.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
     if parts.contains(&"..") { Err("must not contain ..") } else { Ok(parts.join("/")) }
 }
 
@@ -101,10 +103,10 @@ fn is_word(text: &str, punctuation: &str) -> bool {
 fn host_and_port(text: &str) -> Result<(&str, Option<u16>), &'static str> {
     const FORM: &str = "write the host as NAME, NAME:PORT or [IPV6]:PORT, and a slash before the path";
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, Some(port.parse::<u16>().ok().filter(|it| *it > 0).ok_or(FORM)?)),
+        Some((host, port)) => (host, Some(port.parse::<u16>().ok().filter(|port| *port > 0).ok_or(FORM)?)),
         None => (text, None),
     };
-    match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
         None if is_word(host, ".-_") => Ok((host, port)),
         Some(_) | None => Err(FORM),

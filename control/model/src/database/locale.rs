@@ -31,7 +31,7 @@ pub fn parse(text: &str) -> Option<String> {
     let locale = match text.split_once(['-', '_']) {
         None => text.to_owned(),
         Some((language, country)) => {
-            let is_country = country.len() == 2 && country.bytes().all(|it| it.is_ascii_lowercase());
+            let is_country = country.len() == 2 && country.bytes().all(|byte| byte.is_ascii_lowercase());
             is_country.then(|| format!("{language}-{}", country.to_ascii_uppercase()))?
         }
     };

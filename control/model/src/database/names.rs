@@ -18,5 +18,5 @@ const RESERVED: [&str; 12] = [
 
 /// Whether the name is reserved, so that a tenant cannot use it for a user or a logical database.
 pub fn is_reserved(name: &str) -> bool {
-    ["scp_", "pg_"].iter().any(|it| name.starts_with(it)) || RESERVED.contains(&name)
+    ["scp_", "pg_"].iter().any(|prefix| name.starts_with(prefix)) || RESERVED.contains(&name)
 }

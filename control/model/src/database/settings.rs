@@ -147,7 +147,7 @@ pub fn default_max_connections(memory_mib: u64) -> u64 {
 
 /// Parses a number with one of these units, and multiplies it by the unit's factor.
 fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
     number.parse::<u64>().ok()?.checked_mul(*factor)
 }
@@ -174,8 +174,8 @@ fn size_kib_max(memory_mib: u64, share: u64) -> u64 {
 /// Whether `text` has the form of a name in the time zone database. Only a server knows whether the zone
 /// exists.
 pub fn is_zone_name(text: &str) -> bool {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/_+-".contains(it);
-    text.len() <= 64 && text.starts_with(|it: char| it.is_ascii_uppercase()) && text.chars().all(is_plain)
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);
+    text.len() <= 64 && text.starts_with(|c: char| c.is_ascii_uppercase()) && text.chars().all(is_plain)
 }
 
 fn is_offset(text: &str) -> bool {
@@ -187,7 +187,7 @@ impl Values {
     /// Returns a value in canonical form, or `None` if it is invalid for a member with `memory_mib` of memory.
     pub fn parse(&self, text: &str, memory_mib: u64) -> Option<String> {
         let text = text.trim();
-        let number = |min, max| text.parse::<u64>().ok().filter(|it| (min..=max).contains(it));
+        let number = |min, max| text.parse::<u64>().ok().filter(|number| (min..=max).contains(number));
         let choice = |choices: &[&'static str], text: &str| {
             choices.iter().copied().find(|choice| choice.eq_ignore_ascii_case(&text.replace(' ', "")))
         };
@@ -208,7 +208,14 @@ impl Values {
             Self::SomeOf(choices) => {
                 let parts = text.split(',').filter(|part| !part.is_empty());
                 let chosen = parts.map(|part| choice(choices, part)).collect::<Option<Vec<_>>>()?;
-                Some(choices.iter().copied().filter(|it| chosen.contains(it)).collect::<Vec<_>>().join(","))
+                Some(
+                    choices
+                        .iter()
+                        .copied()
+                        .filter(|choice| chosen.contains(choice))
+                        .collect::<Vec<_>>()
+                        .join(","),
+                )
             }
             Self::TimeZone => is_zone_name(text).then(|| text.to_owned()),
             Self::TimeZoneOrOffset => (is_zone_name(text) || is_offset(text)).then(|| text.to_owned()),

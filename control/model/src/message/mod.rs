@@ -31,7 +31,7 @@ impl Message {
     }
 
     fn filled_template(&self) -> Option<String> {
-        let mut parts = TEMPLATES.iter().find(|it| it.code == self.code)?.text.split('{');
+        let mut parts = TEMPLATES.iter().find(|template| template.code == self.code)?.text.split('{');
         let mut text = parts.next()?.to_owned();
         for part in parts {
             let (name, rest) = part.split_once('}')?;

@@ -103,22 +103,24 @@ impl Perimeter {
             !has_member(range) && network.uplinks.iter().any(|uplink| uplink.range.overlaps(*range))
         };
         let subnets: BTreeSet<IpRange> =
-            interfaces.iter().map(|it| it.subnet).filter(|range| !is_outside(range)).collect();
+            interfaces.iter().map(|interface| interface.subnet).filter(|range| !is_outside(range)).collect();
 
         let mut steps = vec![Step::Floating];
         steps.extend(RESERVED.map(|text| Step::Reserved(text.parse().expect("the constant is a range"))));
         steps.extend([Step::PlatformPorts, Step::Allowances]);
         if network.uplinks.iter().any(|uplink| uplink.reaches_servers) {
-            let routed = members.iter().filter(|member| !subnets.iter().any(|it| it.contains(**member)));
+            let routed =
+                members.iter().filter(|member| !subnets.iter().any(|subnet| subnet.contains(**member)));
             let routed = routed.filter_map(|member| IpRange::new(*member, 32).ok());
             steps.extend(subnets.iter().copied().filter(has_member).chain(routed).map(Step::Opened));
         }
         steps.push(Step::Servers);
         steps.extend(subnets.into_iter().map(Step::Subnet));
 
-        let local = interfaces.iter().map(|it| it.address);
+        let local = interfaces.iter().map(|interface| interface.address);
         let servers = network.server_addresses.iter().copied().chain(local).chain(members);
-        let hosted = network.routers.values().flat_map(|router| &router.floating).map(|it| it.address);
+        let hosted =
+            network.routers.values().flat_map(|router| &router.floating).map(|floating| floating.address);
         Self {
             steps,
             floating: network.floating.iter().copied().chain(hosted).collect(),
@@ -139,9 +141,9 @@ impl Perimeter {
                 self.servers.contains(&address)
                     && port.is_some_and(|port| self.platform_ports.contains(&port))
             }
-            Step::Allowances => {
-                allowed.iter().any(|it| it.to.contains(address) && it.protocol.has(payload, IpFamily::V4))
-            }
+            Step::Allowances => allowed.iter().any(|allowance| {
+                allowance.to.contains(address) && allowance.protocol.has(payload, IpFamily::V4)
+            }),
             Step::Servers => self.servers.contains(&address),
         })
     }

@@ -45,7 +45,9 @@ impl Lan {
         if payload.forwardable().is_some_and(|(_, port)| self.platform_ports.contains(&port)) {
             return Some(Step::PlatformPorts);
         }
-        let allows = |it: &Allowance| it.to.contains(to) && it.protocol.has(payload, IpFamily::V4);
+        let allows = |allowance: &Allowance| {
+            allowance.to.contains(to) && allowance.protocol.has(payload, IpFamily::V4)
+        };
         (!self.reaches_servers && !self.allowed.iter().any(allows)).then_some(Step::Servers)
     }
 }

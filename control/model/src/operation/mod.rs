@@ -241,7 +241,7 @@ impl Work {
             Self::CopyImage(CopyImage { source: CopySource::City(_), .. }) => None,
             Self::SnapshotVm(it) => Some(Subject::Vm(it.vm)),
             Self::Workflow(it) => Some(it.subject)
-                .filter(|it| !matches!(it, Subject::City | Subject::Project(_) | Subject::Node(_))),
+                .filter(|subject| !matches!(subject, Subject::City | Subject::Project(_) | Subject::Node(_))),
         }
     }
 
@@ -369,7 +369,7 @@ impl Operation {
     /// The archives and images that the operation reads or has written.
     pub fn files(&self) -> impl Iterator<Item = ImageId> {
         let uploaded = if let Work::Workflow(it) = &self.work { &it.files[..] } else { &[] };
-        let image = |it: &Subject| if let Subject::Image(id) = it { Some(*id) } else { None };
+        let image = |subject: &Subject| if let Subject::Image(id) = subject { Some(*id) } else { None };
         uploaded.iter().copied().chain(self.created.iter().filter_map(image))
     }
 

@@ -20,34 +20,36 @@ const DISKS_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
 
 pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
     let (state, is_recent) = (round.state, |at| round.view.now.since_ms(at) < DISKS_KEPT_MS);
-    let is_upload = |it: &&Image| {
-        let labels = state.tenancy.labels.get(&Subject::Image(it.id));
+    let is_upload = |image: &&Image| {
+        let labels = state.tenancy.labels.get(&Subject::Image(image.id));
         labels
             .is_some_and(|all| all.iter().any(|(key, value)| (key.as_str(), value.as_str()) == UPLOAD_LABEL))
     };
     let uploads: Vec<&Image> = state.compute.images.values().filter(is_upload).collect();
     let is_importing = |project: ProjectId| {
         let mut imports = state.operations.all().filter(|it| it.work.is(OperationKind::ProjectImport));
-        uploads.iter().any(|it| it.project == project && is_recent(it.created_at))
-            || imports.any(|it| it.work.project() == Some(project) && it.ended_at.is_none_or(is_recent))
+        uploads.iter().any(|upload| upload.project == project && is_recent(upload.created_at))
+            || imports
+                .any(|import| import.work.project() == Some(project) && import.ended_at.is_none_or(is_recent))
     };
-    let unused = uploads.iter().filter(|it| !it.settings.is_protected && !state.is_image_used(it.id));
+    let unused =
+        uploads.iter().filter(|upload| !upload.settings.is_protected && !state.is_image_used(upload.id));
     unused
-        .filter(|it| !is_importing(it.project))
-        .map(|it| Command::DeleteImage(DeleteImage { id: it.id }))
+        .filter(|upload| !is_importing(upload.project))
+        .map(|upload| Command::DeleteImage(DeleteImage { id: upload.id }))
         .collect()
 }
 
 pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
     let images = round.state.compute.images.values();
     let mut old = images
-        .filter(|it| it.is_archive && round.view.now.since_ms(it.created_at) >= ARCHIVE_UNUSED_MS)
+        .filter(|image| image.is_archive && round.view.now.since_ms(image.created_at) >= ARCHIVE_UNUSED_MS)
         .peekable();
     let Some(mut used) = old.peek().map(|_| round.state.archives_in_use()) else { return Vec::new() };
-    let operations = round.state.operations.all().filter(|it| keeps_files(round, it));
-    used.extend(operations.flat_map(|it| it.files()));
-    old.filter(|it| !used.contains(&it.id))
-        .map(|it| Command::DeleteArchive(DeleteArchive { id: it.id }))
+    let operations = round.state.operations.all().filter(|operation| keeps_files(round, operation));
+    used.extend(operations.flat_map(|operation| operation.files()));
+    old.filter(|image| !used.contains(&image.id))
+        .map(|image| Command::DeleteArchive(DeleteArchive { id: image.id }))
         .collect()
 }
 
@@ -62,5 +64,6 @@ fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
     let mut downloads =
         round.state.operations.running.values().filter(|it| it.work.is(OperationKind::ExportDownload));
     age_ms < ARCHIVE_UNUSED_MS
-        || downloads.any(|it| it.work.project() == work.project() && it.started_at <= ended_at)
+        || downloads
+            .any(|download| download.work.project() == work.project() && download.started_at <= ended_at)
 }

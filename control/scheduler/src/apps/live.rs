@@ -45,10 +45,10 @@ impl<'a> Plan<'_, 'a> {
         if self.is_persistent(number) && !self.may_start(number) {
             return None;
         }
-        let (leaving, staying): (Vec<_>, Vec<_>) = self
-            .web_of(Some(number))
-            .into_iter()
-            .partition(|(epoch, it)| self.must_leave(*epoch, it) || self.is_sick(number, it));
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            self.web_of(Some(number)).into_iter().partition(|(epoch, instance)| {
+                self.must_leave(*epoch, instance) || self.is_sick(number, instance)
+            });
         let wanted = usize::from(status.wanted);
         let may_grow = staying.len() + leaving.len() < 2 * wanted;
         if may_grow
@@ -57,43 +57,51 @@ impl<'a> Plan<'_, 'a> {
         {
             return Some(step);
         }
-        if staying.iter().any(|(_, it)| it.run == InstanceRun::Starting) {
+        if staying.iter().any(|(_, instance)| instance.run == InstanceRun::Starting) {
             return None;
         }
-        let on_same_node = |node: NodeId| staying.iter().filter(|(_, it)| it.node == node).count();
+        let on_same_node =
+            |node: NodeId| staying.iter().filter(|(_, instance)| instance.node == node).count();
         let surplus = staying.iter().filter(|_| staying.len() > wanted);
-        let surplus =
-            surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
+        let surplus = surplus.max_by_key(|(epoch, instance)| {
+            (!self.is_serving(instance), on_same_node(instance.node), Reverse(*epoch))
+        });
         // At the limit of twice the desired instances, no replacement can start. Drain an unhealthy instance
         // to make room for one.
-        let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
+        let sick = leaving.iter().find(|(_, instance)| !instance.is_healthy() && !may_grow);
         let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
-        let keeps_one = |(_, it): &&Placed<'a>| {
-            !it.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(it))
+        let keeps_one = |(_, instance): &&Placed<'a>| {
+            !instance.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(instance))
         };
         replaced.or(sick).or(surplus.filter(keeps_one)).map(|(epoch, _)| AppStep::Drain(*epoch))
     }
 
     /// Whether a database of the release has no working primary. A new instance would be no healthier than the old one.
     fn lacks_database(&self, release: u64) -> bool {
-        let bindings =
-            self.app.status.releases.get(&release).into_iter().flat_map(|it| it.template.databases.values());
-        let mut databases = bindings.filter_map(|it| self.round.state.storage.databases.get(&it.database));
-        databases.any(|it| it.members.values().all(|member| member.phase != MemberPhase::Serving))
+        let bindings = self
+            .app
+            .status
+            .releases
+            .get(&release)
+            .into_iter()
+            .flat_map(|release| release.template.databases.values());
+        let mut databases =
+            bindings.filter_map(|binding| self.round.state.storage.databases.get(&binding.database));
+        databases.any(|database| database.members.values().all(|member| member.phase != MemberPhase::Serving))
     }
 
     /// Whether a release with a database or a share is unhealthy on several nodes, and healthy on none.
     fn has_common_fault(&self, release: u64) -> bool {
         let (web, release) = (self.web_of(Some(release)), self.app.status.releases.get(&release));
-        release.is_some_and(|it| it.template.has_services())
-            && web.iter().all(|(_, it)| !it.is_healthy())
-            && web.iter().any(|(_, it)| it.node != web[0].1.node)
+        release.is_some_and(|release| release.template.has_services())
+            && web.iter().all(|(_, instance)| !instance.is_healthy())
+            && web.iter().any(|(_, instance)| instance.node != web[0].1.node)
     }
 
     /// Whether adding an instance and then removing one would spread the instances better.
     fn is_crowded(&self, board: &Board<'a>, release: u64, staying: &[Placed<'a>]) -> bool {
         let Some(new) = NewInstance::of(self.app, release, Job::Web(0)) else { return false };
-        let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
+        let most = staying.iter().map(|(_, instance)| new.mates_on(instance.node)).max().unwrap_or(0);
         let status = self.app.status;
         let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
         // Do not rebalance after a failure: only the last failed node is remembered, so the instance would

@@ -44,7 +44,8 @@ impl<'r, 'a> Resident<'r, 'a> {
         let app = *round.local_apps.get(&share)?;
         let plan = Plan { round, app };
         let is_local = |template: &&Template| template.local_share() == Some(share);
-        let [next, live] = [app.status.next, app.status.live].map(|it| plan.template(it?).filter(is_local));
+        let [next, live] =
+            [app.status.next, app.status.live].map(|release| plan.template(release?).filter(is_local));
         // Choose the share's server for the live release, until the next release starts to take over the files.
         let next = next.filter(|_| live.is_none() || plan.is_switching());
         Some(Self { template: next.or(live)?, plan })
@@ -52,18 +53,18 @@ impl<'r, 'a> Resident<'r, 'a> {
 
     /// Whether a sandbox on the node uses the share's file system, or may still do so.
     pub(crate) fn occupies(&self, node: NodeId) -> bool {
-        let is_local = |it: &Instance| self.plan.app.local_share_of(it).is_some();
-        self.plan.instances().any(|(_, it)| it.node == node && is_local(it))
-            || self.plan.evictions().any(|it| it.node == node && !self.plan.is_stuck(it))
+        let is_local = |instance: &Instance| self.plan.app.local_share_of(instance).is_some();
+        self.plan.instances().any(|(_, instance)| instance.node == node && is_local(instance))
+            || self.plan.evictions().any(|eviction| eviction.node == node && !self.plan.is_stuck(eviction))
     }
 
     /// Whether the application can start on the node. Always true for a stopped application.
     pub(crate) fn accepts(&self, node: &Node) -> bool {
         let Plan { round, app } = self.plan;
         let is_unlucky = (app.status.failures.as_ref())
-            .is_some_and(|it| it.node == node.id && it.count >= FAILURES_BEFORE_MOVE);
-        let is_unlucky =
-            is_unlucky || self.plan.evictions().any(|it| it.node == node.id && self.plan.is_stuck(it));
+            .is_some_and(|failures| failures.node == node.id && failures.count >= FAILURES_BEFORE_MOVE);
+        let is_unlucky = is_unlucky
+            || self.plan.evictions().any(|eviction| eviction.node == node.id && self.plan.is_stuck(eviction));
         app.spec.power == Power::Stopped || !is_unlucky && can_move_to(round, app, self.template, node)
     }
 }
@@ -80,14 +81,15 @@ impl<'a> Plan<'_, 'a> {
     }
 
     pub(super) fn is_persistent(&self, release: u64) -> bool {
-        self.template(release).is_some_and(|it| it.persistence.is_some())
+        self.template(release).is_some_and(|template| template.persistence.is_some())
     }
 
     /// The instances of other releases that use the application's persistent files: they merge their package
     /// into the files, or serve from them.
     fn rivals_of(&self, release: u64) -> impl Iterator<Item = Placed<'a>> {
-        self.instances()
-            .filter(move |(_, it)| it.release != release && it.job.merges() && self.is_persistent(it.release))
+        self.instances().filter(move |(_, instance)| {
+            instance.release != release && instance.job.merges() && self.is_persistent(instance.release)
+        })
     }
 
     fn is_stuck(&self, eviction: &Eviction) -> bool {
@@ -97,14 +99,16 @@ impl<'a> Plan<'_, 'a> {
     /// Whether an evicted instance may still use the files that a release needs.
     fn awaits_files(&self, release: u64) -> bool {
         let (state, share) = (self.round.state, self.template(release).and_then(Template::local_share));
-        let is_fenced = |it: &Eviction| {
-            self.is_stuck(it) && share.is_some_and(|share| state.server_of(share) != Some(it.node))
+        let is_fenced = |eviction: &Eviction| {
+            self.is_stuck(eviction)
+                && share.is_some_and(|share| state.server_of(share) != Some(eviction.node))
         };
-        self.evictions().any(|it| state.nodes.get(&it.node).is_some_and(Node::is_up) && !is_fenced(it))
+        self.evictions()
+            .any(|eviction| state.nodes.get(&eviction.node).is_some_and(Node::is_up) && !is_fenced(eviction))
     }
 
     fn has_tasks(&self) -> bool {
-        self.instances().any(|(_, it)| matches!(it.job, Job::Task(_)))
+        self.instances().any(|(_, instance)| matches!(instance.job, Job::Task(_)))
     }
 
     /// Whether the share's server and the instance could both move to another node.
@@ -124,10 +128,11 @@ impl<'a> Plan<'_, 'a> {
     fn fits_alone(&self, release: u64) -> bool {
         let (state, Some(template)) = (self.round.state, self.template(release)) else { return false };
         let fits = |node: &Node| {
-            let ending = self.rivals_of(release).filter(|(_, it)| it.node == node.id);
+            let ending = self.rivals_of(release).filter(|(_, instance)| instance.node == node.id);
             let room = Room::of(state, node);
-            let free =
-                ending.fold(room.free, |sum, (_, it)| sum.plus(it.takes).plus(state.sandbox_overhead()));
+            let free = ending.fold(room.free, |sum, (_, instance)| {
+                sum.plus(instance.takes).plus(state.sandbox_overhead())
+            });
             let room = Room { free, ..room };
             feasibility::obstacle_of_job(state, self.app.resource.id, template, Job::Web(0), node, room)
                 .is_none()
@@ -142,7 +147,8 @@ impl<'a> Plan<'_, 'a> {
     pub(super) fn is_switching(&self) -> bool {
         let status = self.app.status;
         let Some((number, release)) = status.next.zip(status.newest()) else { return false };
-        let has_begun = || self.instances().any(|(_, it)| it.release == number && it.job.merges());
+        let has_begun =
+            || self.instances().any(|(_, instance)| instance.release == number && instance.job.merges());
         let is_due = match release.phase {
             ReleasePhase::Preparing => true,
             ReleasePhase::Starting => self.app.spec.power == Power::Running,
@@ -157,9 +163,11 @@ impl<'a> Plan<'_, 'a> {
     /// Plans the next step of a release that takes over the files. `job` is the release command or the first
     /// web instance.
     pub(super) fn take_over(&self, board: &mut Board<'a>, number: u64, job: Job) -> Option<AppStep> {
-        let own = |job: Job| self.instances().find(|(_, it)| it.release == number && it.job == job);
+        let own = |job: Job| {
+            self.instances().find(|(_, instance)| instance.release == number && instance.job == job)
+        };
         if self.app.status.needs_staging(number) {
-            let is_busy = self.instances().any(|(_, it)| it.job == Job::Stage);
+            let is_busy = self.instances().any(|(_, instance)| instance.job == Job::Stage);
             let staging = if is_busy { None } else { self.place(board, number, Job::Stage) };
             return staging.or_else(|| self.fail_if_overdue(board, number, Job::Stage));
         }
@@ -172,7 +180,8 @@ impl<'a> Plan<'_, 'a> {
         }
         let rivals: Vec<Placed<'a>> = self.rivals_of(number).collect();
         if !rivals.is_empty() || self.awaits_files(number) {
-            let running = rivals.iter().find(|(_, it)| it.is_web() && it.draining_since.is_none());
+            let running =
+                rivals.iter().find(|(_, instance)| instance.is_web() && instance.draining_since.is_none());
             return running.map(|(epoch, _)| AppStep::Drain(*epoch));
         }
         self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
@@ -182,14 +191,16 @@ impl<'a> Plan<'_, 'a> {
     /// files before others start.
     pub(super) fn may_start(&self, live: u64) -> bool {
         let web = self.web_of(Some(live));
-        let is_merging = !web.is_empty() && web.iter().all(|(_, it)| it.run == InstanceRun::Starting);
+        let is_merging =
+            !web.is_empty() && web.iter().all(|(_, instance)| instance.run == InstanceRun::Starting);
         let lacks_files = web.is_empty() && self.awaits_files(live);
         !self.is_switching() && self.rivals_of(live).next().is_none() && !is_merging && !lacks_files
     }
 
     /// Keeps the only instance of the live release running on the share's server.
     pub(super) fn keep_local(&self, board: &mut Board<'a>, live: u64, share: ResourceId) -> Option<AppStep> {
-        let Some((epoch, instance)) = self.instances().find(|(_, it)| it.release == live && it.is_web())
+        let Some((epoch, instance)) =
+            self.instances().find(|(_, instance)| instance.release == live && instance.is_web())
         else {
             return self.may_start(live).then(|| self.place(board, live, Job::Web(0)))?;
         };

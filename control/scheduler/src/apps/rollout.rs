@@ -29,7 +29,7 @@ const CAUSES_MAX: usize = 5;
 impl<'a> Plan<'_, 'a> {
     pub(super) fn roll_out(&self, board: &mut Board<'a>) -> Option<AppStep> {
         let number = self.app.status.next?;
-        let runs = |job: Job| self.instances().any(|(_, it)| it.job == job);
+        let runs = |job: Job| self.instances().any(|(_, instance)| instance.job == job);
         let job = match self.app.status.releases.get(&number)?.phase {
             ReleasePhase::Building if !runs(Job::Build) => Job::Build,
             ReleasePhase::Preparing if self.is_persistent(number) => {
@@ -50,7 +50,7 @@ impl<'a> Plan<'_, 'a> {
     /// Fails a release that no node has been able to take for too long. Time without a leader does not count.
     pub(super) fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let (state, release) = (self.round.state, self.app.status.releases.get(&number)?);
-        if self.instances().any(|(_, it)| it.release == number)
+        if self.instances().any(|(_, instance)| instance.release == number)
             || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
         {
             return None;
@@ -61,7 +61,8 @@ impl<'a> Plan<'_, 'a> {
         }
         let root = state.archive_for(&release.template.program).and_then(|id| state.compute.images.get(&id));
         let since = release.waiting_since.max(self.round.view.leader_since);
-        if self.age_ms(root.map_or(since, |it| since.max(it.created_at))) < PLACEMENT_MINUTES_MAX * MINUTE_MS
+        if self.age_ms(root.map_or(since, |image| since.max(image.created_at)))
+            < PLACEMENT_MINUTES_MAX * MINUTE_MS
         {
             return None;
         }
@@ -102,7 +103,7 @@ impl<'a> Plan<'_, 'a> {
             return Some(AppStep::Promote);
         }
         let is_making_room =
-            self.instances().any(|(_, it)| it.draining_since.is_some()) || self.awaits_removal();
+            self.instances().any(|(_, instance)| instance.draining_since.is_some()) || self.awaits_removal();
         if !new.is_empty() || is_making_room {
             return None;
         }
@@ -123,8 +124,8 @@ impl<'a> Plan<'_, 'a> {
 
     /// Treats a new instance that was healthy and now crashes like one that never started.
     pub(super) fn relapsed(&self, new: &[Placed<'a>]) -> Option<AppStep> {
-        new.iter().find_map(|(epoch, it)| match &it.run {
-            InstanceRun::Unhealthy(why) if self.age_ms(it.since) >= UNHEALTHY_MS => {
+        new.iter().find_map(|(epoch, instance)| match &instance.run {
+            InstanceRun::Unhealthy(why) if self.age_ms(instance.since) >= UNHEALTHY_MS => {
                 Some(AppStep::Abandon { epoch: *epoch, why: why.clone() })
             }
             _ => None,
@@ -133,6 +134,7 @@ impl<'a> Plan<'_, 'a> {
 
     /// Whether a node that is up has yet to remove one of the application's evicted instances.
     fn awaits_removal(&self) -> bool {
-        self.evictions().any(|it| self.round.state.nodes.get(&it.node).is_some_and(|node| node.is_up()))
+        self.evictions()
+            .any(|eviction| self.round.state.nodes.get(&eviction.node).is_some_and(|node| node.is_up()))
     }
 }

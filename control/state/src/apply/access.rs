@@ -44,7 +44,7 @@ fn list_departure(access: &RecordAccess, change: &mut Change<'_>) {
     let (place, country) = match (access.access, &access.abroad) {
         (Access::Content | Access::Export, Some(abroad)) => {
             let treaty = change.state.find_resource(Kind::Treaty, None, abroad.city.as_str());
-            let treaty = treaty.and_then(|it| change.state.spec_of::<Treaty>(it.id));
+            let treaty = treaty.and_then(|resource| change.state.spec_of::<Treaty>(resource.id));
             (CopyPlace::City { name: abroad.city.clone() }, treaty.map(|treaty| treaty.country))
         }
         (Access::Export | Access::DatabaseConnection, None) => {
@@ -78,7 +78,8 @@ impl Effect for CountersignAudit {
         }
         at_most("bytes of a signed hash", self.witness.document.len(), DOCUMENT_BYTES_MAX)?;
         let current: BTreeSet<_> = state.audit_witnesses().map(|(treaty, _)| treaty.id).collect();
-        let held = state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, it)| it);
+        let held =
+            state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, treaty)| treaty);
         let witness = match (held, self.witness.conflict) {
             (Some(held), _) if held.conflict.is_some() => return Ok(()),
             // The partner's audit log no longer contains a hash that the partner signed. Keep the earlier

@@ -66,8 +66,8 @@ impl Effect for CreateApiToken {
         // reach the limit after some years.
         let own = change.state.api_tokens_of(user).count();
         let is_full = own >= API_TOKENS_OF_USER_MAX && change.state.level >= scp_model::Level::FOURTH;
-        let expired = change.state.api_tokens_of(user).filter(|it| is_full && it.has_expired(now));
-        let expired = expired.min_by_key(|it| it.expires_at).map(|it| it.id);
+        let expired = change.state.api_tokens_of(user).filter(|token| is_full && token.has_expired(now));
+        let expired = expired.min_by_key(|token| token.expires_at).map(|token| token.id);
         room_for("API tokens of one user", own - usize::from(expired.is_some()), API_TOKENS_OF_USER_MAX)?;
         room_for("API tokens", change.state.tenancy.api_tokens.len(), API_TOKENS_MAX)?;
         expired.into_iter().for_each(|id| change.drop_api_token(id));

@@ -108,8 +108,11 @@ impl Change<'_> {
         let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
         // If the first release has failed, there is no live release to compare the template with, so compare with the
         // failed one. Otherwise stopping or scaling the application would roll the failed template out again.
-        let failed =
-            status.releases.values().next_back().filter(|it| matches!(it.phase, ReleasePhase::Failed(_)));
+        let failed = status
+            .releases
+            .values()
+            .next_back()
+            .filter(|release| matches!(release.phase, ReleasePhase::Failed(_)));
         if status.newest().or(failed).is_none_or(|release| release.template != app.template) {
             self.create_release(id, app.template);
         }
@@ -133,8 +136,9 @@ impl Change<'_> {
         if status.newest().is_some_and(|live| live.template == template) {
             return;
         }
-        let is_same_code = |it: &&Release| {
-            it.template.package == template.package && it.template.program.builds_like(&template.program)
+        let is_same_code = |release: &&Release| {
+            release.template.package == template.package
+                && release.template.program.builds_like(&template.program)
         };
         let built = status.releases.values().filter(is_same_code).find_map(|release| release.code);
         let code = if template.program.needs_build { built } else { Some(template.package) };
@@ -154,11 +158,13 @@ impl Change<'_> {
     pub(super) fn update_app(&mut self, id: ResourceId) {
         let mut app = self.state.spec_of::<App>(id).expect(KNOWN).clone();
         let AppStatus { releases, instances, .. } = self.app_status(id);
-        let is_same =
-            |it: &Template| Template { restarts: app.template.restarts, ..it.clone() } == app.template;
+        let is_same = |template: &Template| {
+            Template { restarts: app.template.restarts, ..template.clone() } == app.template
+        };
         releases.retain(|number, release| {
             let has_ended = matches!(release.phase, ReleasePhase::Retired);
-            !(has_ended && is_same(&release.template)) || instances.values().any(|it| it.release == *number)
+            !(has_ended && is_same(&release.template))
+                || instances.values().any(|instance| instance.release == *number)
         });
         app.template.restarts += 1;
         self.respec(key_of(id), Spec::App(app));
@@ -168,7 +174,7 @@ impl Change<'_> {
     /// start again, with its newer databases and the reverted files.
     pub(super) fn accept_reverted_files(&mut self, id: ResourceId) {
         let status = self.state.apps.statuses.contains_key(&id).then(|| self.app_status(id));
-        let Some(release) = status.and_then(|it| it.releases.get_mut(&it.next?)) else { return };
+        let Some(release) = status.and_then(|status| status.releases.get_mut(&status.next?)) else { return };
         release.is_staged = true;
         if release.code.is_some() {
             super::app_step::promote(self, id);
@@ -190,7 +196,8 @@ impl Change<'_> {
                 if template.local_share().is_some() { Scale { min: 1, max: 1 } } else { app.spec.scale };
             Spec::App(App { template, scale, ..app.spec.clone() })
         });
-        let exists = |key: &ResourceKey| self.state.resources.get(key).is_some_and(|it| !it.is_trashed());
+        let exists =
+            |key: &ResourceKey| self.state.resources.get(key).is_some_and(|resource| !resource.is_trashed());
         if let Some(spec) =
             reverted.filter(|spec| !app.resource.is_trashed() && spec.uses().iter().all(exists))
         {
@@ -285,8 +292,13 @@ impl Change<'_> {
 pub(super) fn advance(status: &mut AppStatus, number: u64) {
     let Some(release) = status.releases.get(&number).filter(|release| release.code.is_some()) else { return };
     let own = &release.template;
-    let databases =
-        |it: &Template| it.databases.values().map(|it| (it.database, it.schema.clone())).collect::<Vec<_>>();
+    let databases = |template: &Template| {
+        template
+            .databases
+            .values()
+            .map(|binding| (binding.database, binding.schema.clone()))
+            .collect::<Vec<_>>()
+    };
     let has_run = status.releases.values().filter(|other| other.phase.was_live()).any(|other| {
         let other = &other.template;
         other.package == own.package
@@ -309,7 +321,8 @@ pub(super) fn restart_waiting(status: &mut AppStatus, now: Timestamp) {
 pub(super) fn prune_releases(status: &mut AppStatus) {
     while status.releases.len() > RELEASES_KEPT {
         let spare = status.releases.iter().filter(|(number, _)| !status.needs_release(**number));
-        let Some((number, _)) = spare.min_by_key(|(number, it)| (it.phase.was_live(), **number)) else {
+        let Some((number, _)) = spare.min_by_key(|(number, release)| (release.phase.was_live(), **number))
+        else {
             return;
         };
         let number = *number;

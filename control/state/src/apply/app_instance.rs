@@ -75,11 +75,12 @@ impl Change<'_> {
         }
         let program = &release.template.program;
         let newest = self.state.archive_for(program);
-        if status.next == Some(number) && status.instances.values().all(|it| it.release != number) {
+        if status.next == Some(number) && status.instances.values().all(|instance| instance.release != number)
+        {
             self.app_status(app).releases.get_mut(&number).expect(KNOWN).root = newest;
             return newest;
         }
-        let is_served = self.state.nodes.get(&node).is_some_and(|it| it.app_support.serves(program));
+        let is_served = self.state.nodes.get(&node).is_some_and(|node| node.app_support.serves(program));
         newest.filter(|_| !is_served)
     }
 
@@ -165,7 +166,11 @@ impl Change<'_> {
 
     pub(super) fn instance_seen(&mut self, node: NodeId, fact: &InstanceFact) {
         let key = fact.key;
-        let known = self.state.instance(key).filter(|it| it.node == node && it.is_news(&fact.run)).cloned();
+        let known = self
+            .state
+            .instance(key)
+            .filter(|instance| instance.node == node && instance.is_news(&fact.run))
+            .cloned();
         let Some(Instance { job, release, run: before, .. }) = known else { return };
         match (&fact.run, job) {
             (InstanceRun::Failed { why, exit_code }, _) => self.fail_instance(key, why, *exit_code),
@@ -218,7 +223,8 @@ impl Change<'_> {
     }
 
     pub(super) fn build_stored(&mut self, node: NodeId, key: InstanceKey, content: &ImageContent) {
-        let build = self.state.instance(key).filter(|it| it.node == node && it.job == Job::Build);
+        let build =
+            self.state.instance(key).filter(|instance| instance.node == node && instance.job == Job::Build);
         let Some(number) = build.map(|build| build.release) else { return };
         let resource = self.state.app(key.app).expect(KNOWN).resource;
         let archive = CreateArchive {

@@ -71,7 +71,7 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
     let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.is_up());
     let serving = |release: Option<u64>| {
         let all = release.into_iter().flat_map(|release| status.web_of(release));
-        all.filter(|(_, it)| it.is_healthy() && is_up(it.node))
+        all.filter(|(_, instance)| instance.is_healthy() && is_up(instance.node))
             .map(|(epoch, _)| epoch)
             .collect::<Vec<Epoch>>()
     };
@@ -82,24 +82,27 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
             let live = status.live.and_then(|live| status.releases.get(&live));
             let is_last = spec.power == Power::Running
                 && serving(status.live) == [*epoch]
-                && live.is_some_and(|it| it.template.persistence.is_none());
-            status.instances.get(epoch).is_some_and(|it| it.is_web()) && !(is_last && is_guarded)
+                && live.is_some_and(|release| release.template.persistence.is_none());
+            status.instances.get(epoch).is_some_and(|instance| instance.is_web()) && !(is_last && is_guarded)
         }
-        AppStep::Remove(epoch) => status.instances.get(epoch).is_some_and(|it| match it.job {
-            Job::Web(_) => it.draining_since.is_some() || matches!(it.run, InstanceRun::Failed { .. }),
+        AppStep::Remove(epoch) => status.instances.get(epoch).is_some_and(|instance| match instance.job {
+            Job::Web(_) => {
+                instance.draining_since.is_some() || matches!(instance.run, InstanceRun::Failed { .. })
+            }
             Job::Build | Job::Stage => true,
             Job::Release | Job::Task(_) => false,
         }),
-        AppStep::Abandon { epoch, .. } => status.instances.get(epoch).is_some_and(|it| {
-            let has_relapsed = matches!(it.run, InstanceRun::Unhealthy(_)) && status.next == Some(it.release);
-            !is_up(it.node) || it.run == InstanceRun::Starting || has_relapsed
+        AppStep::Abandon { epoch, .. } => status.instances.get(epoch).is_some_and(|instance| {
+            let has_relapsed =
+                matches!(instance.run, InstanceRun::Unhealthy(_)) && status.next == Some(instance.release);
+            !is_up(instance.node) || instance.run == InstanceRun::Starting || has_relapsed
         }),
         AppStep::Promote => status.next.is_some() && (!serving(status.next).is_empty() || !is_guarded),
         AppStep::Scale(instances) => (spec.scale.min..=spec.scale.max).contains(instances),
         AppStep::RunCron { job, due } => status.cron_handled.get(job).is_some_and(|handled| handled < due),
         AppStep::Update => status.live.is_some() && status.next.is_none(),
         AppStep::FailRollout { .. } => {
-            status.next.is_some_and(|next| status.instances.values().all(|it| it.release != next))
+            status.next.is_some_and(|next| status.instances.values().all(|instance| instance.release != next))
         }
     };
     if holds { Ok(()) } else { Err(stale("the application's instances have changed meanwhile")) }
@@ -108,7 +111,9 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
 fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: NodeId) -> Verdict {
     let status = app.status;
     let release = status.releases.get(&number).ok_or_else(|| stale("the release is gone"))?;
-    let is_placed = |job: Job| status.instances.values().any(|it| it.job == job && it.release == number);
+    let is_placed = |job: Job| {
+        status.instances.values().any(|instance| instance.job == job && instance.release == number)
+    };
     let is_due = match job {
         Job::Web(_) => matches!(release.phase, ReleasePhase::Starting | ReleasePhase::Live),
         Job::Build => release.phase == ReleasePhase::Building && !is_placed(job),
@@ -116,15 +121,16 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
         Job::Stage => status.next == Some(number) && release.code.is_some() && !is_placed(job),
         Job::Task(task) => {
             release.phase == ReleasePhase::Live
-                && status.tasks.get(&task).is_some_and(|it| it.phase == TaskPhase::Pending)
+                && status.tasks.get(&task).is_some_and(|task| task.phase == TaskPhase::Pending)
         }
     };
     let template = &release.template;
     let is_persistent =
-        |number| status.releases.get(number).is_some_and(|it| it.template.persistence.is_some());
-    let mut rivals = status.instances.values().filter(|it| it.release != number && it.job.merges());
+        |number| status.releases.get(number).is_some_and(|release| release.template.persistence.is_some());
+    let mut rivals =
+        status.instances.values().filter(|instance| instance.release != number && instance.job.merges());
     let is_due = is_due
-        && !(job.merges() && is_persistent(&number) && rivals.any(|it| is_persistent(&it.release)))
+        && !(job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release)))
         && local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
     let node = state.nodes.get(&node).filter(|_| is_due).ok_or_else(|| stale("no such instance is due"))?;
     match feasibility::obstacle_of_job(state, app.resource.id, template, job, node, Room::of(state, node)) {
@@ -142,7 +148,9 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     }
     status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Live;
     (status.failures, status.scaled_at) = (None, now);
-    for old in status.instances.values_mut().filter(|it| it.is_web() && it.release != release) {
+    for old in
+        status.instances.values_mut().filter(|instance| instance.is_web() && instance.release != release)
+    {
         old.draining_since.get_or_insert(now);
     }
     change.app_event(app, AppEvent::ReleaseLive { release });

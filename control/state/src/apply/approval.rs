@@ -47,10 +47,11 @@ impl Change<'_> {
         self.is_logged_in_to_decide(proposal)?;
         let numbers = self.state.approvals_of(proposal.actor, command, self.now());
         let numbers = numbers.map_err(|need| Rejection::ApprovalNeeded { need })?;
-        let approvals =
-            numbers.into_iter().filter_map(|it| Some((it, self.state.tenancy.approvals.get(&it)?.clone())));
+        let approvals = numbers
+            .into_iter()
+            .filter_map(|number| Some((number, self.state.tenancy.approvals.get(&number)?.clone())));
         let used: Vec<(u64, Approval)> =
-            approvals.filter(|(_, it)| it.need.action != Guarded::Access).collect();
+            approvals.filter(|(_, approval)| approval.need.action != Guarded::Access).collect();
         effect(command).apply(self)?;
         for (number, approval) in used {
             self.state.tenancy.approvals.remove(&number);
@@ -79,7 +80,12 @@ impl Change<'_> {
     /// A requester who is an approver, and uses a login and not an API token, counts as the first of the two required approvers.
     fn count_requester(&mut self, user: UserId, request: &RequestApproval) {
         if let Some(own) = self.state.tenancy.approvals.get_mut(&self.index)
-            && self.state.tenancy.approvers.get(&request.need.rule).is_some_and(|it| it.contains(&user))
+            && self
+                .state
+                .tenancy
+                .approvers
+                .get(&request.need.rule)
+                .is_some_and(|approver| approver.contains(&user))
         {
             own.agreed.insert(user);
         }
@@ -93,14 +99,14 @@ impl Change<'_> {
     /// accesses whose reporting period is over.
     fn add_approval(&mut self, approval: Approval) -> Verdict {
         let now = self.now();
-        let listed = || self.state.tenancy.approvals.values().filter(|it| it.is_listed(now));
+        let listed = || self.state.tenancy.approvals.values().filter(|approval| approval.is_listed(now));
         // Requests and emergency accesses are counted separately, so that requests cannot block an emergency
         // access.
-        let alike = || listed().filter(|it| it.is_emergency == approval.is_emergency);
-        let own = alike().filter(|it| it.requester == approval.requester);
+        let alike = || listed().filter(|other| other.is_emergency == approval.is_emergency);
+        let own = alike().filter(|other| other.requester == approval.requester);
         room_for("open requests of one person", own.count(), OF_REQUESTER_MAX)?;
         room_for("open requests", alike().count(), APPROVALS_MAX)?;
-        self.state.drop_approvals(|it| !it.is_listed(now));
+        self.state.drop_approvals(|other| !other.is_listed(now));
         self.state.tenancy.approvals.insert(self.index, approval);
         Ok(())
     }
@@ -128,12 +134,13 @@ impl Effect for SetTwoPersonRule {
             true => state.tenancy.approvers.remove(project),
             false => state.tenancy.approvers.insert(*project, approvers.clone()),
         };
-        if before.as_ref() == Some(approvers).filter(|it| !it.is_empty()) {
+        if before.as_ref() == Some(approvers).filter(|approvers| !approvers.is_empty()) {
             return Ok(());
         }
-        let is_affected =
-            |it: &Approval| it.need.rule == *project || project.is_some() && it.need.project == *project;
-        state.drop_approvals(|it| !it.is_emergency && is_affected(it));
+        let is_affected = |approval: &Approval| {
+            approval.need.rule == *project || project.is_some() && approval.need.project == *project
+        };
+        state.drop_approvals(|other| !other.is_emergency && is_affected(other));
         change.approval_event(*project, ApprovalEvent::RuleSet { approvers: approvers.len() as u64 });
         Ok(())
     }
@@ -146,13 +153,18 @@ impl Effect for RequestApproval {
         if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
             return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
         }
-        let coded = need.messages.iter().flat_map(|it| it.parameters.values().chain([&it.code]));
+        let coded =
+            need.messages.iter().flat_map(|message| message.parameters.values().chain([&message.code]));
         let description: String = coded.chain([&need.what]).map(String::as_str).collect();
         line_within("what", &description, WHAT_BYTES_MAX)?;
         if !self.reason.is_empty() {
             line_within("reason", &self.reason, REASON_BYTES_MAX)?;
         }
-        if change.state.approval_for(change.actor, need, now).is_some_and(|(_, it)| !it.is_emergency) {
+        if change
+            .state
+            .approval_for(change.actor, need, now)
+            .is_some_and(|(_, approval)| !approval.is_emergency)
+        {
             return Ok(());
         }
         let is_notice = matches!(change.actor, Actor::Local(_)) && need.action == Guarded::ChangeRule;
@@ -177,14 +189,16 @@ impl Effect for DecideApproval {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (Self { number, project, agrees }, now) = (*self, change.now());
         let known = change.state.tenancy.approvals.get(&number);
-        let known = known.filter(|it| it.is_listed(now) && it.need.project == project);
+        let known = known.filter(|approval| approval.is_listed(now) && approval.need.project == project);
         let mut approval = known
             .cloned()
             .ok_or_else(|| invalid("number", format!("no open request has the number {number}")))?;
         let user = requester(change.actor);
-        let is_enabled = |user: &UserId| change.state.tenancy.users.get(user).is_some_and(|it| it.enabled);
+        let is_enabled =
+            |user: &UserId| change.state.tenancy.users.get(user).is_some_and(|user| user.enabled);
         let approvers = change.state.two_person_rule(project).map(|(_, approvers)| approvers);
-        let approver = user.filter(|user| is_enabled(user) && approvers.is_some_and(|it| it.contains(user)));
+        let approver = user
+            .filter(|user| is_enabled(user) && approvers.is_some_and(|approvers| approvers.contains(user)));
         let is_own = approval.requester == user;
         if !agrees {
             if approver.is_none() && !is_own {
@@ -228,8 +242,9 @@ impl Effect for OpenEmergencyAccess {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (state, now, user) = (&*change.state, change.now(), requester(change.actor));
         state.known_project(self.project)?;
-        let is_admin =
-            |user| state.tenancy.users.get(&user).is_some_and(|it| it.city_roles.contains(&CityRole::Admin));
+        let is_admin = |user| {
+            state.tenancy.users.get(&user).is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
+        };
         if !user.is_none_or(is_admin) {
             return Err(forbidden("only an administrator has emergency access"));
         }
@@ -263,12 +278,12 @@ impl Effect for OpenEmergencyAccess {
 impl State {
     fn may_have_rule(&self, project: Option<ProjectId>) -> Verdict {
         project
-            .filter(|it| !self.is_only_in_backups(*it))
-            .map_or(Ok(()), |it| self.known_project(it).map(drop))
+            .filter(|project| !self.is_only_in_backups(*project))
+            .map_or(Ok(()), |project| self.known_project(project).map(drop))
     }
 
     fn drop_approvals(&mut self, is_dropped: impl Fn(&Approval) -> bool) {
-        let dropped = self.tenancy.approvals.iter().filter(|(_, it)| is_dropped(it));
+        let dropped = self.tenancy.approvals.iter().filter(|(_, approval)| is_dropped(approval));
         for number in dropped.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.tenancy.approvals.remove(&number);
         }
@@ -281,10 +296,11 @@ impl State {
         for rule in named.map(|(rule, _)| *rule).collect::<Vec<_>>() {
             self.tenancy.approvers.get_mut(&rule).expect("the rule was listed above").remove(&user);
         }
-        self.drop_approvals(|it| {
-            !it.is_emergency && (it.requester == Some(user) || it.agreed.contains(&user))
+        self.drop_approvals(|other| {
+            !other.is_emergency && (other.requester == Some(user) || other.agreed.contains(&user))
         });
-        let emergencies = self.tenancy.approvals.iter().filter(|(_, it)| it.requester == Some(user));
+        let emergencies =
+            self.tenancy.approvals.iter().filter(|(_, approval)| approval.requester == Some(user));
         for number in emergencies.map(|(number, _)| *number).collect::<Vec<_>>() {
             let access = self.tenancy.approvals.get_mut(&number).expect("the access was listed above");
             access.expires_at = access.expires_at.min(self.time);
@@ -297,6 +313,6 @@ impl State {
         if !self.is_only_in_backups(project) {
             self.tenancy.approvers.remove(&Some(project));
         }
-        self.drop_approvals(|it| it.need.project == Some(project));
+        self.drop_approvals(|other| other.need.project == Some(project));
     }
 }

@@ -21,10 +21,14 @@ impl Effect for CreateArchive {
         let state = &*change.state;
         if !state.compute.images.contains_key(&self.id) {
             let used = state.archives_in_use();
-            let own = state.compute.images.values().filter(|it| it.is_archive && it.project == self.project);
+            let own = state
+                .compute
+                .images
+                .values()
+                .filter(|image| image.is_archive && image.project == self.project);
             room_for(
                 "unused packages",
-                own.filter(|it| !used.contains(&it.id)).count(),
+                own.filter(|image| !used.contains(&image.id)).count(),
                 ARCHIVES_UNUSED_MAX,
             )?;
         }
@@ -89,7 +93,7 @@ impl Change<'_> {
 
     /// Deletes an archive, unless it is another user's or a release uses it.
     pub(super) fn delete_upload_of(&mut self, actor: Actor, id: ImageId) {
-        if self.state.compute.images.get(&id).is_some_and(|it| it.uploaded_by == user_of(actor)) {
+        if self.state.compute.images.get(&id).is_some_and(|image| image.uploaded_by == user_of(actor)) {
             let _ = self.delete_unused_archive(id);
         }
     }
@@ -137,8 +141,9 @@ impl Change<'_> {
     /// until those are gone.
     pub(super) fn drop_archives_of(&mut self, project: ProjectId) {
         let used = self.state.archives_in_use();
-        let own = self.state.compute.images.values().filter(|it| it.is_archive && it.project == project);
-        let unused: Vec<ImageId> = own.map(|it| it.id).filter(|id| !used.contains(id)).collect();
+        let own =
+            self.state.compute.images.values().filter(|image| image.is_archive && image.project == project);
+        let unused: Vec<ImageId> = own.map(|image| image.id).filter(|id| !used.contains(id)).collect();
         unused.into_iter().for_each(|id| self.forget_image(id));
     }
 }

@@ -39,11 +39,13 @@ impl Effect for ReportTarget {
         }
         match &self.report {
             TargetReport::Reach(fault) => {
-                let fault = fault
-                    .as_ref()
-                    .map(|it| TargetFault { kind: it.kind, why: clipped(&it.why, MESSAGE_BYTES_MAX) });
-                let before = target.reach.get(&self.node).filter(|it| it.fault.is_some() == fault.is_some());
-                let since = before.map_or(now, |it| it.since);
+                let fault = fault.as_ref().map(|fault| TargetFault {
+                    kind: fault.kind,
+                    why: clipped(&fault.why, MESSAGE_BYTES_MAX),
+                });
+                let before =
+                    target.reach.get(&self.node).filter(|reach| reach.fault.is_some() == fault.is_some());
+                let since = before.map_or(now, |reach| reach.since);
                 target.reach.retain(|node, _| nodes.contains_key(node));
                 target.reach.insert(self.node, TargetReach { since, fault });
             }
@@ -63,14 +65,14 @@ fn failed(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptF
     AttemptFailure {
         at,
         why: clipped(why, MESSAGE_BYTES_MAX),
-        count: before.map_or(1, |it| it.count.saturating_add(1)),
+        count: before.map_or(1, |failure| failure.count.saturating_add(1)),
     }
 }
 
 fn fits(entry: &CatalogEntry) -> Verdict {
     coded_bytes_within(
         "entry",
-        scp_codec::to_payload(entry).map_or(usize::MAX, |it| it.len()),
+        scp_codec::to_payload(entry).map_or(usize::MAX, |payload| payload.len()),
         ENTRY_BYTES_MAX,
     )
 }
@@ -80,7 +82,8 @@ impl State {
     /// by this city or by one from which this city was rebuilt.
     pub fn may_adopt(&self, key: &RepositoryKey, entry: &CatalogEntry) -> bool {
         let city = entry.backup.city;
-        (self.city.as_ref().is_some_and(|it| it.id == city) || self.backups.lineage.ancestor(city).is_some())
+        (self.city.as_ref().is_some_and(|own| own.id == city)
+            || self.backups.lineage.ancestor(city).is_some())
             && entry.backup.project.as_ref().map(|it| it.0) == key.project
     }
 
@@ -98,7 +101,8 @@ impl State {
             RepositoryReport::Discovered { .. } => self.may_discover(key),
             RepositoryReport::Expired(snapshots) => {
                 let repository = self.backups.repositories.get(key);
-                let are_broken = repository.is_some_and(|it| snapshots.iter().all(|id| it.is_broken(id)));
+                let are_broken =
+                    repository.is_some_and(|repository| snapshots.iter().all(|id| repository.is_broken(id)));
                 self.may_expire(key) || (are_broken && self.deletion_hold(&key.target).is_none())
             }
             RepositoryReport::Failed { .. }
@@ -120,16 +124,19 @@ impl State {
     pub fn copy_in_target(&self, key: &RepositoryKey) -> Option<u64> {
         let own = &self.backups.targets.get(&key.target)?.access.identity;
         let mut copies =
-            self.outside_copies().filter(|(_, it)| it.content == CopyContent::Object(key.owner()));
+            self.outside_copies().filter(|(_, copy)| copy.content == CopyContent::Object(key.owner()));
         copies
-            .find(|(_, it)| matches!(&it.place, CopyPlace::Target { identity, .. } if identity == own))
+            .find(|(_, copy)| matches!(&copy.place, CopyPlace::Target { identity, .. } if identity == own))
             .map(|it| it.0)
     }
 
     /// The repository that an outside copy stands for, if the city still maintains it.
     pub fn repository_of_copy(&self, number: u64) -> Option<&RepositoryKey> {
-        let copy =
-            self.residency.outside.get(&number).filter(|it| matches!(it.place, CopyPlace::Target { .. }))?;
+        let copy = self
+            .residency
+            .outside
+            .get(&number)
+            .filter(|copy| matches!(copy.place, CopyPlace::Target { .. }))?;
         let mut keys = self.backups.repositories.keys();
         keys.find(|key| {
             copy.content == CopyContent::Object(key.owner()) && self.copy_in_target(key) == Some(number)
@@ -141,8 +148,9 @@ impl State {
     /// restored only later, with the project: it would otherwise block that restore and all new targets for a week.
     fn adopt_rule(&mut self, key: &RepositoryKey, approvers: Option<&BTreeSet<UserId>>) {
         let Some(mut approvers) = approvers.cloned() else { return };
-        approvers.retain(|it| self.tenancy.users.contains_key(it));
-        let enabled = approvers.iter().filter_map(|id| self.tenancy.users.get(id)).filter(|it| it.enabled);
+        approvers.retain(|approver| self.tenancy.users.contains_key(approver));
+        let enabled =
+            approvers.iter().filter_map(|id| self.tenancy.users.get(id)).filter(|user| user.enabled);
         if enabled.count() >= AGREEMENTS {
             self.tenancy.approvers.entry(key.project).or_insert(approvers);
         }
@@ -152,7 +160,7 @@ impl State {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
         let (identity, country) = (target.access.identity.clone(), target.settings.country);
         let place = CopyPlace::Target { name: key.target.clone(), identity, locked_until };
-        match self.copy_in_target(key).and_then(|it| self.residency.outside.get_mut(&it)) {
+        match self.copy_in_target(key).and_then(|number| self.residency.outside.get_mut(&number)) {
             Some(copy) => copy.place = place,
             None => self.record_departure(key.owner(), place, country),
         }
@@ -174,7 +182,7 @@ impl State {
         let Some(ticket) = ticket else { return };
         // After the repository has lost data, an item's next backup uploads that data again if the item still
         // has it. That may repair broken snapshots, so check them again.
-        if repository.objects.get(&item).is_some_and(|it| it.saved_at.is_none()) {
+        if repository.objects.get(&item).is_some_and(|object| object.saved_at.is_none()) {
             repository.recheck_broken();
         }
         let status = repository.objects.entry(item).or_default();
@@ -211,14 +219,24 @@ impl State {
         if vanished > 0 {
             repository.status.vanished = Some((self.time, vanished));
         }
-        if target.reach.values().filter_map(|it| it.fault.as_ref()).any(|it| it.kind == TargetFaultKind::Full)
+        if target
+            .reach
+            .values()
+            .filter_map(|reach| reach.fault.as_ref())
+            .any(|fault| fault.kind == TargetFaultKind::Full)
         {
             repository.status.done_at.remove(&RepositoryTask::Prune);
         }
-        let saved: BTreeSet<Subject> =
-            repository.catalog.values().flat_map(|it| it.backup.objects()).map(|it| it.subject).collect();
-        let unused = repository.objects.keys().filter(|it| !saved.contains(*it) && **it != key.owner());
-        for subject in unused.copied().filter(|it| self.name_of(*it).is_none()).collect::<Vec<_>>() {
+        let saved: BTreeSet<Subject> = repository
+            .catalog
+            .values()
+            .flat_map(|entry| entry.backup.objects())
+            .map(|object| object.subject)
+            .collect();
+        let unused =
+            repository.objects.keys().filter(|subject| !saved.contains(*subject) && **subject != key.owner());
+        for subject in unused.copied().filter(|subject| self.name_of(*subject).is_none()).collect::<Vec<_>>()
+        {
             repository.objects.remove(&subject);
         }
     }
@@ -247,7 +265,10 @@ impl Change<'_> {
                 }
             }
             RepositoryReport::Adopted(entries) => {
-                entries.iter().filter(|it| state.may_adopt(key, it)).for_each(|it| repository.add(it));
+                entries
+                    .iter()
+                    .filter(|entry| state.may_adopt(key, entry))
+                    .for_each(|entry| repository.add(entry));
                 if repository.catalog.is_empty() {
                     return;
                 }
@@ -346,7 +367,7 @@ impl Repository {
         self.status.damage = why.map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
         if why.is_some() {
             self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
-        } else if std::mem::take(&mut self.status.broken).keys().any(|it| !self.knows(it)) {
+        } else if std::mem::take(&mut self.status.broken).keys().any(|snapshot| !self.knows(snapshot)) {
             // Schedule a listing of the repository's snapshots (the `Index` task), so that the repaired
             // snapshots are added to the catalog.
             self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));
@@ -361,7 +382,7 @@ impl Repository {
         for snapshot in snapshots.iter().take(BROKEN_MAX) {
             let since = before.get(snapshot).copied();
             self.status.broken.insert(*snapshot, since.unwrap_or(now));
-            let item = self.catalog.get(snapshot).map(|it| it.backup.item.subject);
+            let item = self.catalog.get(snapshot).map(|entry| entry.backup.item.subject);
             if let Some(item) = item.filter(|_| since.is_none()) {
                 self.make_due(item);
             }

@@ -24,7 +24,7 @@ const TARGETS_MAX: usize = 16;
 const ACCESS_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn refuse(obstacle: Option<Message>) -> Verdict {
-    obstacle.map_or(Ok(()), |it| Err(it.invalid("target")))
+    obstacle.map_or(Ok(()), |obstacle| Err(obstacle.invalid("target")))
 }
 
 impl Effect for ChangeTarget {
@@ -53,7 +53,7 @@ impl Effect for ChangeTarget {
                 refuse(state.restore_hold(name))?;
                 state.repositories_of(name).iter().for_each(|key| state.drop_repository(key));
                 if let Some(TargetLocation::Partner { city }) =
-                    state.backups.targets.remove(name).map(|it| it.access.location)
+                    state.backups.targets.remove(name).map(|target| target.access.location)
                 {
                     state.residency.vaults.remove(&city);
                 }
@@ -101,7 +101,7 @@ impl State {
     pub fn accepts_target(&self, name: &Name, setup: &TargetSetup) -> Result<(), Rejection> {
         refuse(self.backups.lineage.is_rehearsal.then(message::city_is_rehearsal))?;
         settings_are_acceptable(&setup.settings)?;
-        let size = scp_codec::to_payload(&setup.access).map_or(usize::MAX, |it| it.len());
+        let size = scp_codec::to_payload(&setup.access).map_or(usize::MAX, |payload| payload.len());
         coded_bytes_within("address", size, ACCESS_BYTES_MAX)?;
         if !self.backups.targets.contains_key(name) && self.backups.targets.len() >= TARGETS_MAX {
             return Err(message::too_many_targets(TARGETS_MAX).limit_reached());
@@ -146,7 +146,9 @@ impl State {
             vault.settings = VaultSettings::of_target(settings);
         }
         for key in self.repositories_of(name) {
-            if let Some(copy) = self.copy_in_target(&key).and_then(|it| self.residency.outside.get_mut(&it)) {
+            if let Some(copy) =
+                self.copy_in_target(&key).and_then(|number| self.residency.outside.get_mut(&number))
+            {
                 copy.country = settings.country;
             }
             if let Some(repository) = self.backups.repositories.get_mut(&key).filter(|_| keeps_less) {
@@ -165,7 +167,7 @@ impl State {
         for key in self.repositories_of(name) {
             let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
             repository.recheck_broken();
-            repository.status.failures.values_mut().for_each(|it| it.at = Timestamp(0));
+            repository.status.failures.values_mut().for_each(|failure| failure.at = Timestamp(0));
             if let Some(at) = repository.status.done_at.get_mut(&RepositoryTask::Index) {
                 *at = Timestamp(0);
             }
@@ -181,7 +183,7 @@ impl State {
             (!is_locked).then(|| message::target_retains_nothing(name)).or_else(|| self.restore_hold(name)),
         )?;
         for key in self.repositories_of(name) {
-            let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
+            let is_erased = key.project.is_some_and(|project| self.residency.erasures.contains_key(&project));
             let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
             repository.status.awaits_revival = !is_erased && repository.status.locked_until.is_none();
             repository.status.failures.remove(&RepositoryTask::Index);
@@ -191,14 +193,14 @@ impl State {
 
     fn forget_backups(&mut self, key: &RepositoryKey, objects: &[Subject]) -> Verdict {
         refuse(self.deletion_hold(&key.target))?;
-        let existing = objects.iter().find_map(|it| self.saved_object(*it));
+        let existing = objects.iter().find_map(|subject| self.saved_object(*subject));
         if let Some(object) = existing.filter(|_| self.bars_from_target(key, self.time).is_none()) {
             return Err(message::still_backed_up(object.name).invalid("name"));
         }
         let Some(repository) = self.backups.repositories.get_mut(key) else { return Ok(()) };
-        let is_meant = |it: &Subject| objects.contains(it) || objects.contains(&key.owner());
-        let entries = repository.catalog.values().filter(|it| is_meant(&it.backup.item.subject));
-        let snapshots: Vec<_> = entries.map(|it| it.snapshot).collect();
+        let is_meant = |subject: &Subject| objects.contains(subject) || objects.contains(&key.owner());
+        let entries = repository.catalog.values().filter(|entry| is_meant(&entry.backup.item.subject));
+        let snapshots: Vec<_> = entries.map(|entry| entry.snapshot).collect();
         let known: Vec<Subject> = repository.objects.keys().copied().filter(is_meant).collect();
         for subject in known.iter().chain(objects) {
             repository.objects.insert(*subject, SavedStatus { is_forgotten: true, ..SavedStatus::default() });
@@ -224,7 +226,7 @@ impl State {
         let known = self
             .backups
             .of_project(project)
-            .filter(|(key, it)| subject == key.owner() || it.objects.contains_key(&subject));
+            .filter(|(key, repository)| subject == key.owner() || repository.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
         // Skip an object that is deleted because its restore is being undone, so that its retention still
         // counts from the original deletion.
@@ -233,7 +235,7 @@ impl State {
         }
         let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
         let may_return = subject == Subject::Project(project) && !self.is_being_erased(project);
-        let last = if may_return { self.saved_project(project).map(|it| it.spec) } else { None };
+        let last = if may_return { self.saved_project(project).map(|project| project.spec) } else { None };
         for key in keys {
             let repository = self.backups.repositories.entry(key).or_default();
             repository.objects.entry(subject).or_default().deleted_at = deleted_at;
@@ -256,12 +258,17 @@ impl State {
     /// Removes the key of a deleted project, unless a repository needs it to be read or removed.
     pub(super) fn release_project_key(&mut self, project: ProjectId) {
         let is_needed = self.tenancy.projects.contains_key(&project)
-            || self.backups.of_project(project).any(|(_, it)| it.status.locked_until.is_none());
+            || self
+                .backups
+                .of_project(project)
+                .any(|(_, repository)| repository.status.locked_until.is_none());
         if is_needed || !self.keys.projects.contains_key(&project) {
             return;
         }
         Arc::make_mut(&mut self.keys).projects.remove(&project);
-        if let Some(at) = self.residency.erasures.get_mut(&project).and_then(|it| it.removed_at.as_mut()) {
+        if let Some(at) =
+            self.residency.erasures.get_mut(&project).and_then(|erasure| erasure.removed_at.as_mut())
+        {
             *at = self.time;
         }
     }
@@ -285,9 +292,9 @@ impl State {
     /// Resets the backup status after a rebuild: no node is known to reach a target, every catalog may be
     /// outdated, and every item needs a new backup.
     pub(super) fn inherit_backups(&mut self, former: &Self) {
-        let (own, now) = (self.city.as_ref().map(|it| it.id), self.time);
+        let (own, now) = (self.city.as_ref().map(|city| city.id), self.time);
         if let Some(city) =
-            former.city.as_ref().filter(|it| Some(it.id) != own && former.level >= Level::FOURTH)
+            former.city.as_ref().filter(|city| Some(city.id) != own && former.level >= Level::FOURTH)
         {
             self.backups.ancestor_mut(city.id, former.time).rebuilt_at = now;
         }
@@ -301,8 +308,8 @@ impl State {
             repository.status.worker = None;
             repository.status.failures.clear();
             repository.status.done_at.remove(&RepositoryTask::Index);
-            each(&mut repository.objects, |it| {
-                (it.turn, it.saved_at, it.failure) = (Timestamp(0), None, None)
+            each(&mut repository.objects, |status| {
+                (status.turn, status.saved_at, status.failure) = (Timestamp(0), None, None)
             });
         });
     }
@@ -318,7 +325,7 @@ impl BackupTables {
 
     fn ancestor_mut(&mut self, city: CityId, state_at: Timestamp) -> &mut AncestorCity {
         let ancestors = &mut Arc::make_mut(&mut self.lineage).ancestors;
-        if ancestors.last().is_none_or(|it| it.city != city) {
+        if ancestors.last().is_none_or(|ancestor| ancestor.city != city) {
             ancestors.push(AncestorCity {
                 city,
                 state_at,
@@ -338,21 +345,30 @@ impl BackupTables {
         each(&mut self.targets, |target| {
             [&mut target.added_at, &mut target.requested_at].into_iter().for_each(back);
             target.locks = Default::default();
-            target.reach.values_mut().for_each(|it| back(&mut it.since));
+            target.reach.values_mut().for_each(|reach| back(&mut reach.since));
         });
         each(&mut self.repositories, |repository| {
             let status = &mut repository.status;
             status.done_at.values_mut().chain(status.broken.values_mut()).for_each(back);
-            status.failures.values_mut().for_each(|it| back(&mut it.at));
+            status.failures.values_mut().for_each(|failure| back(&mut failure.at));
             status.damage.iter_mut().for_each(|it| back(&mut it.0));
             status.vanished.iter_mut().for_each(|it| back(&mut it.0));
-            each(&mut repository.objects, |it| {
-                if it.turn > to {
-                    it.turn = Timestamp(0);
+            each(&mut repository.objects, |status| {
+                if status.turn > to {
+                    status.turn = Timestamp(0);
                 }
-                it.saved_at.iter_mut().chain(&mut it.deleted_at).chain([&mut it.reread_at]).for_each(back);
-                it.failure.iter_mut().chain(&mut it.proof_failure).for_each(|it| back(&mut it.at));
-                it.proof.iter_mut().for_each(|it| back(&mut it.at));
+                status
+                    .saved_at
+                    .iter_mut()
+                    .chain(&mut status.deleted_at)
+                    .chain([&mut status.reread_at])
+                    .for_each(back);
+                status
+                    .failure
+                    .iter_mut()
+                    .chain(&mut status.proof_failure)
+                    .for_each(|failure| back(&mut failure.at));
+                status.proof.iter_mut().for_each(|proof| back(&mut proof.at));
             });
         });
     }

@@ -83,7 +83,7 @@ impl State {
         state.lose_disks();
         state.inherit_backups(self);
         let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
-        let lost: Vec<_> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();
+        let lost: Vec<_> = described.copied().filter(|subject| state.name_of(*subject).is_none()).collect();
         lost.into_iter().for_each(|subject| state.tenancy.forget(subject));
         let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
         derived::rebuild(&mut state).map_err(inconsistent)?;

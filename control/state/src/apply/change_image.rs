@@ -34,7 +34,7 @@ impl Effect for RegisterImage {
         let progress = ImageChange::Progress { from: Pending::Queued, to: self.pending.clone() };
         change.whole(|change| {
             change.add_image(self.id, self.project, &self.name, self.visibility)?;
-            self.changes.iter().chain([&progress]).try_for_each(|it| apply(change.state, self.id, it))
+            self.changes.iter().chain([&progress]).try_for_each(|each| apply(change.state, self.id, each))
         })
     }
 }
@@ -42,12 +42,12 @@ impl Effect for RegisterImage {
 impl Effect for FillImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         // Also find a snapshot that was deleted, because a new volume may still wait for its data.
-        let snapshot = change.state.compute.images.get(&self.id).filter(|it| it.is_in_replicas());
+        let snapshot = change.state.compute.images.get(&self.id).filter(|image| image.is_in_replicas());
         let image = snapshot.map_or_else(|| change.state.known_image(self.id), Ok)?;
         is_still(image, &self.basis)?;
         sizes_are_possible(&self.content)?;
-        let mut checksums = self.checksums.iter().flat_map(|it| [&it.md5, &it.sha512]);
-        checksums.try_for_each(|it| bytes_within("checksums", it.len(), CHECKSUM_BYTES_MAX))?;
+        let mut checksums = self.checksums.iter().flat_map(|checksums| [&checksums.md5, &checksums.sha512]);
+        checksums.try_for_each(|checksums| bytes_within("checksums", checksums.len(), CHECKSUM_BYTES_MAX))?;
         let node = change.state.known_node(self.held_by)?;
         if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
             return Err(unfit(format!("image {}", image.name), node, obstacle));
@@ -75,7 +75,7 @@ impl Effect for FillImage {
 impl Effect for ChangeImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let before = change.state.known_image(self.id)?.clone();
-        change.whole(|change| self.changes.iter().try_for_each(|it| apply(change.state, self.id, it)))?;
+        change.whole(|change| self.changes.iter().try_for_each(|each| apply(change.state, self.id, each)))?;
         if change.state.compute.images.get(&self.id) != Some(&before) {
             change.event(Subject::Image(self.id), Some(before.project), EventKind::ImageChanged);
         }

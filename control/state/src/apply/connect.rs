@@ -188,7 +188,8 @@ impl Change<'_> {
             ..Port::in_network(network)
         };
         let names_no_group = defaults.group.is_none() && new.groups.as_ref().is_none_or(BTreeSet::is_empty);
-        if names_no_group && self.state.spec_of::<Network>(network).is_some_and(|it| it.has_no_port_security)
+        if names_no_group
+            && self.state.spec_of::<Network>(network).is_some_and(|network| network.has_no_port_security)
         {
             (port.groups, port.options.has_no_port_security) = (BTreeSet::new(), true);
         }
@@ -222,7 +223,9 @@ impl Change<'_> {
     /// The project's own network, made when it is first needed.
     pub(super) fn home(&mut self, project: ProjectId) -> Result<Home, Rejection> {
         let name = Name::new("default").expect("`default` is a name");
-        let there = |state: &State, kind| state.find_resource(kind, Some(project), "default").map(|it| it.id);
+        let there = |state: &State, kind| {
+            state.find_resource(kind, Some(project), "default").map(|resource| resource.id)
+        };
         let network = match there(self.state, Kind::Network) {
             Some(network) => network,
             None => {
@@ -325,7 +328,7 @@ impl Change<'_> {
                 .get(&key)
                 .is_some_and(|group| self.state.owner_of_group(group).is_none());
         }
-        let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
+        let floating = self.state.resources.get(&key).and_then(|resource| FloatingIp::of(&resource.spec));
         let Some(floating) = floating else { return false };
         let ports = floating.port.into_iter().chain(floating.forwards.iter().map(|forward| forward.port));
         let leads_to: BTreeSet<_> = ports.map(|port| self.state.spec_of::<Port>(port)?.vm).collect();

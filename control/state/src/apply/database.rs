@@ -166,8 +166,8 @@ impl Change<'_> {
 
     /// Registers a new database, which has no members yet.
     pub(super) fn begin_database(&mut self, id: ResourceId) {
-        let source = self.state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
-        let is_restoring = source.is_some_and(|it| self.state.is_fetching(it.of))
+        let source = self.state.spec_of::<Database>(id).and_then(|database| database.from.as_ref());
+        let is_restoring = source.is_some_and(|source| self.state.is_fetching(source.of))
             || self.state.operations.database_restore(id).is_some();
         self.state.storage.databases.insert(id, DatabaseStatus { is_restoring, ..DatabaseStatus::default() });
     }
@@ -203,7 +203,10 @@ impl Change<'_> {
         let disk = disk.filter(|_| self.state.level >= Level::THIRD);
         let member = Member {
             disk,
-            is_encrypted: self.state.spec_of::<Database>(id).is_some_and(|it| it.encryption.is_on()),
+            is_encrypted: self
+                .state
+                .spec_of::<Database>(id)
+                .is_some_and(|database| database.encryption.is_on()),
             ..Member::new(epoch, since)
         };
         let is_first = self.database(id, |status| {
@@ -241,7 +244,7 @@ impl Change<'_> {
         // A member on a failed disk acknowledges nothing, and would block its own replacement.
         let has_failed = |node: NodeId, member: &Member| {
             let disk = member.disk.and_then(|disk| self.state.storage.disks.get(&(node, disk)));
-            self.state.level >= Level::FOURTH && disk.is_some_and(|it| it.faulty_since.is_some())
+            self.state.level >= Level::FOURTH && disk.is_some_and(|disk| disk.faulty_since.is_some())
         };
         let is_needed =
             |node, member: &Member| member.is_confirmed && !may_be_alone && !has_failed(node, member);
@@ -302,7 +305,8 @@ impl Change<'_> {
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
         let (id, now) = (fact.database, self.now());
         let city_level = self.state.level;
-        let Some(status) = self.state.storage.databases.get_mut(&id).filter(|it| !it.is_dormant) else {
+        let Some(status) = self.state.storage.databases.get_mut(&id).filter(|status| !status.is_dormant)
+        else {
             return;
         };
         let is_current = status.revision == fact.revision || scp_mutant::on("member-of-old-revision");
@@ -411,7 +415,8 @@ impl Change<'_> {
             let reached = status.members.get(&node).and_then(|member| member.position);
             // If the former primary continues, its confirmed replicas together still have every acknowledged write. They stay
             // confirmed unless one has all of its log, because otherwise none could take over.
-            let has_equal = status.members.iter().any(|(other, it)| *other != node && it.position == reached);
+            let has_equal =
+                status.members.iter().any(|(other, member)| *other != node && member.position == reached);
             let keeps_confirmed = needs_replica && status.former == Some(node) && !has_equal;
             for (other, member) in &mut status.members {
                 // A member at the same log position has all the data too, so it is confirmed immediately.
@@ -441,8 +446,8 @@ fn awaits_comparison(state: &State, status: &DatabaseStatus) -> bool {
     };
     let works = |member: &Member| member.phase != MemberPhase::Failing;
     // Do not wait for a failing member, unless it is unverified: it has then just started, and its failure is often brief.
-    holders().any(|it| it.health.is_unverified && works(it))
-        && holders().any(|it| it.position.is_none() && (it.health.is_unverified || works(it)))
+    holders().any(|holder| holder.health.is_unverified && works(holder))
+        && holders().any(|holder| holder.position.is_none() && (holder.health.is_unverified || works(holder)))
 }
 
 pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
@@ -456,13 +461,14 @@ pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     let said = status.members.iter().filter_map(|(node, member)| Some((*node, member.position?)));
     let said: Vec<(NodeId, Position)> = said.collect();
     let stopped = status.former.and_then(position);
-    let unverified_former =
-        status.former.filter(|former| status.members.get(former).is_some_and(|it| it.health.is_unverified));
+    let unverified_former = status
+        .former
+        .filter(|former| status.members.get(former).is_some_and(|member| member.health.is_unverified));
     if status.is_planned && unverified_former.is_none() {
         let stopped = stopped?;
         let ready = said.into_iter().filter(|(node, at)| Some(*node) != status.former && *at >= stopped);
-        let leaves = |it: &Node| {
-            it.draining || state.forbids(Holding::Unit(Unit::Member(id)), it, state.time).is_some()
+        let leaves = |node: &Node| {
+            node.draining || state.forbids(Holding::Unit(Unit::Member(id)), node, state.time).is_some()
         };
         return ready.min_by_key(|(id, _)| (node(id).is_some_and(leaves), *id)).map(|(id, _)| id);
     }

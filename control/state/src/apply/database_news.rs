@@ -36,12 +36,14 @@ impl State {
         }
         match &fact.run {
             MemberRun::Serving { settled, level, lost, backup, .. } => {
-                let told = |it: &Backup| (it.full_at, it.checked_at, it.aside.clone(), it.holders.clone());
+                let told = |backup: &Backup| {
+                    (backup.full_at, backup.checked_at, backup.aside.clone(), backup.holders.clone())
+                };
                 let has_backup = told(&status.backup) != told(backup)
                     || backup.size_mib != status.backup.size_mib
                     || backup.until.since_ms(status.backup.until) >= BACKUP_NEWS_MS;
                 let is_new = |node: &NodeId| {
-                    status.members.get(node).is_some_and(|it| !it.is_confirmed && !it.is_leaving)
+                    status.members.get(node).is_some_and(|member| !member.is_confirmed && !member.is_leaving)
                 };
                 let away = status.confirmed().filter(|node| lost.contains(node)).count();
                 let is_enough = status.confirmed().count() > away || database.may_be_alone();
@@ -70,7 +72,7 @@ pub(super) fn is_backup_reported(backup: &Backup, city_level: Level) -> bool {
 pub(super) fn health_of(fact: &MemberFact) -> MemberHealth {
     let write_error = fact.health.write_error.as_deref().map(|error| clipped(error, MESSAGE_BYTES_MAX));
     let mut health = MemberHealth { write_error, ..fact.health.clone() };
-    if let Some(UpgradeOutcome::Failed(why)) = health.upgrade.as_mut().map(|it| &mut it.outcome) {
+    if let Some(UpgradeOutcome::Failed(why)) = health.upgrade.as_mut().map(|upgrade| &mut upgrade.outcome) {
         *why = clipped(why, MESSAGE_BYTES_MAX);
     }
     health

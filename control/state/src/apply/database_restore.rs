@@ -25,7 +25,7 @@ impl State {
     /// Whether files that an operation has fetched are still needed; `None` if no known operation has fetched
     /// them.
     pub fn needs_fetched(&self, files: ResourceId, now: Timestamp) -> Option<bool> {
-        let operation = self.operations.all().find(|it| it.fetched.contains(&files))?;
+        let operation = self.operations.all().find(|operation| operation.fetched.contains(&files))?;
         Some(match self.started_from(files).filter(|(_, status)| !status.is_lost()) {
             Some((_, status)) => status.is_restoring,
             None => operation.ended_at.is_none_or(|at| now.since_ms(at) < RUNNER_STOPS_WITHIN_MS),
@@ -33,7 +33,7 @@ impl State {
     }
 
     pub(super) fn is_fetching(&self, files: ResourceId) -> bool {
-        self.operations.running.values().any(|it| it.fetched.contains(&files))
+        self.operations.running.values().any(|operation| operation.fetched.contains(&files))
     }
 
     fn started_from(&self, files: ResourceId) -> Option<(ResourceId, &DatabaseStatus)> {
@@ -74,7 +74,8 @@ impl Change<'_> {
         let resource = self.state.known_resource(key)?;
         let (database, status) = known(self.state, id)?;
         if !status.is_lost() {
-            let is_repeated = database.from.as_ref().is_some_and(|it| (it.of, it.to) == (files.id, files.to));
+            let is_repeated =
+                database.from.as_ref().is_some_and(|from| (from.of, from.to) == (files.id, files.to));
             let has_data = || message::database_not_lost(&resource.name).invalid("database");
             return if is_repeated { Ok(()) } else { Err(has_data()) };
         }

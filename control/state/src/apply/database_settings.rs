@@ -23,7 +23,10 @@ impl Effect for AllowDatabaseExtension {
             allowed.remove(&self.extension);
         }
         change.event(Subject::City, None, EventKind::SettingsChanged);
-        let users = change.state.each::<Database>().filter(|(_, it)| it.extensions.contains(&self.extension));
+        let users = change
+            .state
+            .each::<Database>()
+            .filter(|(_, database)| database.extensions.contains(&self.extension));
         for id in users.map(|(resource, _)| resource.id).collect::<Vec<_>>() {
             change.database(id, |_| ());
         }

@@ -51,7 +51,7 @@ impl Effect for StepDatabase {
                 change.begin_upgrade(id, to, Some(period))
             }
             DatabaseStep::Cancel => {
-                if !status.upgrade.as_ref().is_some_and(|it| it.phase.can_fail()) {
+                if !status.upgrade.as_ref().is_some_and(|upgrade| upgrade.phase.can_fail()) {
                     return Err(message::no_upgrade_to_cancel().invalid("cancel"));
                 }
                 if status.is_converting() && !has_complete_replica(database, status) {
@@ -83,8 +83,8 @@ fn has_complete_replica(database: &Database, status: &DatabaseStatus) -> bool {
 
 fn check_target(database: &Database, to: &str) -> Verdict {
     let (current, product) = (database.recipe(), database.engine.product());
-    let later = Software::Engine(database.engine).recipes().filter(|it| it.suite > current.suite);
-    let later: Vec<&str> = later.map(|it| it.version).collect();
+    let later = Software::Engine(database.engine).recipes().filter(|recipe| recipe.suite > current.suite);
+    let later: Vec<&str> = later.map(|recipe| recipe.version).collect();
     let why = match () {
         () if later.contains(&to) => return Ok(()),
         () if later.is_empty() => message::already_newest_version(product, current.version),
@@ -95,8 +95,9 @@ fn check_target(database: &Database, to: &str) -> Verdict {
 
 /// Returns the version from before the last upgrade, and the backup period from which a revert restores it.
 fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp_model::Rejection> {
-    let is_earlier =
-        |version| database.engine.recipe(version).is_some_and(|it| it.suite < database.recipe().suite);
+    let is_earlier = |version| {
+        database.engine.recipe(version).is_some_and(|recipe| recipe.suite < database.recipe().suite)
+    };
     let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(*version));
     let (version, period) = former.ok_or_else(|| message::no_upgrade_to_revert().invalid("revert"))?;
     match period
@@ -114,9 +115,11 @@ impl State {
         let status = self.storage.databases.get(&id)?;
         let (upgrade, database) = (status.upgrade_in_progress()?, self.spec_of::<Database>(id)?);
         let primary = status.primary.and_then(|node| status.members.get(&node));
-        let report = primary.and_then(|it| it.health.upgrade.as_ref()).filter(|it| it.id == upgrade.id);
+        let report = primary
+            .and_then(|member| member.health.upgrade.as_ref())
+            .filter(|reported| reported.id == upgrade.id);
         let failed = |why: Message| Some(UpgradeStep::Enter(UpgradePhase::Failed(why)));
-        let phase = match (&upgrade.phase, report.map(|it| &it.outcome)) {
+        let phase = match (&upgrade.phase, report.map(|upgrade| &upgrade.outcome)) {
             (UpgradePhase::Resyncing, _) => {
                 let is_backed_up = database.period().contains(status.backup.full_at);
                 (is_backed_up && self.takes_writes(id)).then_some(UpgradePhase::Done)?
@@ -164,7 +167,7 @@ impl State {
             && status
                 .members
                 .iter()
-                .all(|(node, it)| runs(it) && self.nodes.get(node).is_some_and(|it| it.is_up()))
+                .all(|(node, member)| runs(member) && self.nodes.get(node).is_some_and(|node| node.is_up()))
     }
 }
 
@@ -221,7 +224,7 @@ impl Change<'_> {
         database.version = self.database(id, |status| {
             status.members.values_mut().for_each(|member| member.is_confirmed = false);
             status.update_to = None;
-            status.upgrade.as_ref().map(|it| it.to.clone())
+            status.upgrade.as_ref().map(|upgrade| upgrade.to.clone())
         });
         self.set_upgrade_phase(id, UpgradePhase::Resyncing);
         self.publish_upgrade(id);

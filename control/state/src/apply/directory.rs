@@ -26,7 +26,7 @@ impl Effect for ChangeDirectory {
         if state.entry(key) == self.entry.as_ref() && !state.is_entry_suspended(key) {
             return Ok(());
         }
-        if state.tenancy.directory.get(key).map(|it| it.version) != self.version {
+        if state.tenancy.directory.get(key).map(|entry| entry.version) != self.version {
             return Err(Rejection::Changed { subject: Subject::City });
         }
         if let Some(entry) = &self.entry {
@@ -110,7 +110,8 @@ impl State {
     }
 
     fn referring_to(&self, target: &Target) -> Vec<EntryKey> {
-        let referring = self.tenancy.directory.iter().filter(|(_, it)| it.entry.targets().contains(target));
+        let referring =
+            self.tenancy.directory.iter().filter(|(_, stored)| stored.entry.targets().contains(target));
         referring.map(|(key, _)| key.clone()).collect()
     }
 

@@ -61,8 +61,9 @@ impl Effect for RemoveDisk {
         };
         let name = disk.seen.name.clone();
         let lost = lost_with(change.state, self.node, self.disk);
-        if let Some(volume) =
-            lost.iter().find(|it| !it.is_trashed() || change.state.is_needed_by_snapshot(it.key()))
+        if let Some(volume) = lost
+            .iter()
+            .find(|resource| !resource.is_trashed() || change.state.is_needed_by_snapshot(resource.key()))
         {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
@@ -89,8 +90,10 @@ fn lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
     let is_faulty = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
     let lost = only.filter(|(volume, _)| is_faulty || !can_be_copied(state, *volume));
-    lost.filter_map(|(id, _)| state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|it| &**it))
-        .collect()
+    lost.filter_map(|(id, _)| {
+        state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|resource| &**resource)
+    })
+    .collect()
 }
 
 /// The databases that the city would lose with a disk.
@@ -107,8 +110,10 @@ fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resour
     };
     let only = state.members_on(node, Some(disk)).filter(|id| state.is_only_member(*id, node));
     let lost = only.filter(|id| is_faulty || !can_move(*id));
-    lost.filter_map(|id| state.resources.get(&ResourceKey { kind: Kind::Database, id }).map(|it| &**it))
-        .collect()
+    lost.filter_map(|id| {
+        state.resources.get(&ResourceKey { kind: Kind::Database, id }).map(|resource| &**resource)
+    })
+    .collect()
 }
 
 /// Whether the volume has another replica that can be resynced, or some node can take a new replica.

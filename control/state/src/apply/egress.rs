@@ -14,7 +14,7 @@ const ALLOWANCES_MAX: usize = 100;
 impl Effect for ChangeEgress {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let before = &change.state.known_project(self.project)?.egress;
-        if let Some(other) = self.allow.iter().find(|it| !it.to.is_ipv4()) {
+        if let Some(other) = self.allow.iter().find(|allowance| !allowance.to.is_ipv4()) {
             return Err(invalid("allow", format!("{} is IPv6, and only IPv4 leaves a network", other.to)));
         }
         let mut egress = before - &self.revoke;

@@ -37,8 +37,9 @@ impl Effect for EraseProject {
         let project = state.known_project(id)?;
         state.may_erase(id)?;
         let managers =
-            state.tenancy.users.values().filter(|it| it.grants.get(&id) == Some(&ProjectRole::Manager));
-        let databases = state.resources_and_trash_of(Kind::Database).filter(|it| it.project == Some(id));
+            state.tenancy.users.values().filter(|user| user.grants.get(&id) == Some(&ProjectRole::Manager));
+        let databases =
+            state.resources_and_trash_of(Kind::Database).filter(|resource| resource.project == Some(id));
         let department = state.name_of(Subject::Department(project.department));
         let erasure = ProjectErasure {
             name: project.name.clone(),
@@ -47,14 +48,14 @@ impl Effect for EraseProject {
             started_at: change.now(),
             requested_by: change.actor_name(),
             approved_by: Vec::new(),
-            managers: managers.map(|it| it.id).take(LISTED_MAX).collect(),
+            managers: managers.map(|user| user.id).take(LISTED_MAX).collect(),
             databases: databases.flat_map(with_fetched).take(LISTED_MAX).collect(),
             folders: Default::default(),
             removed_at: None,
             had_key: false,
         };
         let erasures = &mut change.state.residency.erasures;
-        let ended = erasures.iter().filter_map(|(id, it)| Some((it.removed_at?, *id)));
+        let ended = erasures.iter().filter_map(|(id, erasure)| Some((erasure.removed_at?, *id)));
         if let Some((_, oldest)) = ended.min().filter(|_| erasures.len() >= ERASURES_MAX) {
             erasures.remove(&oldest);
         }
@@ -69,7 +70,7 @@ impl Effect for EraseProject {
 /// The database's id, plus the id of the backup files that it was restored from if they were fetched from a
 /// vault.
 fn with_fetched(database: &Resource) -> impl Iterator<Item = ResourceId> + use<> {
-    let source = Database::of(&database.spec).and_then(|it| it.from.as_ref()).map(|from| from.of);
+    let source = Database::of(&database.spec).and_then(|database| database.from.as_ref()).map(|from| from.of);
     std::iter::once(database.id).chain(source.filter(|of| *of == fetched_id(database.id)))
 }
 
@@ -77,7 +78,7 @@ impl Effect for ConfirmFolderErasure {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (state, now) = (&*change.state, change.now());
         let key = ResourceKey { kind: Kind::BackupSchedule, id: self.schedule };
-        let project = state.known_resource(key)?.project.filter(|it| state.is_being_erased(*it));
+        let project = state.known_resource(key)?.project.filter(|project| state.is_being_erased(*project));
         let project = project.ok_or_else(|| stale("its project is not being erased"))?;
         let schedule =
             state.spec_of::<BackupSchedule>(self.schedule).expect("the schedule was found above").clone();
@@ -99,7 +100,7 @@ impl Effect for ConfirmFolderErasure {
 impl State {
     /// Whether the project's erasure has started, and the project still exists.
     pub fn is_being_erased(&self, project: ProjectId) -> bool {
-        self.residency.erasures.get(&project).is_some_and(|it| it.removed_at.is_none())
+        self.residency.erasures.get(&project).is_some_and(|erasure| erasure.removed_at.is_none())
     }
 
     fn may_erase(&self, project: ProjectId) -> Verdict {
@@ -107,15 +108,15 @@ impl State {
             self.is_unprotected(Subject::Vm(vm.id))?;
             self.is_unlocked(vm.id)?;
         }
-        let mut resources = self.resources.values().filter(|it| it.project == Some(project));
-        resources.try_for_each(|it| self.is_unprotected(Subject::Resource(it.key())))?;
-        let mut images = self.compute.images.values().filter(|it| it.project == project);
-        if let Some(image) = images.find(|it| it.settings.is_protected && !it.is_deleted) {
+        let mut resources = self.resources.values().filter(|resource| resource.project == Some(project));
+        resources.try_for_each(|resource| self.is_unprotected(Subject::Resource(resource.key())))?;
+        let mut images = self.compute.images.values().filter(|image| image.project == project);
+        if let Some(image) = images.find(|image| image.settings.is_protected && !image.is_deleted) {
             return Err(Rejection::Protected { subject: Subject::Image(image.id) });
         }
         let settings = self.app_settings();
         let mut roots = settings.roots.iter();
-        match roots.find(|(_, it)| self.project_of(Subject::Image(it.archive)) == Some(project)) {
+        match roots.find(|(_, root)| self.project_of(Subject::Image(root.archive)) == Some(project)) {
             Some((name, _)) => Err(Rejection::InUse {
                 subject: Subject::Project(project),
                 by: format!("the added runtime {name}"),
@@ -131,7 +132,7 @@ impl State {
         }
         let command = unamended(command);
         let Some(project) =
-            self.project_of_command(command).filter(|it| self.residency.erasures.contains_key(it))
+            self.project_of_command(command).filter(|project| self.residency.erasures.contains_key(project))
         else {
             return Ok(());
         };
@@ -150,7 +151,8 @@ impl State {
     }
 
     pub(super) fn record_approvers(&mut self, project: ProjectId, approvers: &BTreeSet<UserId>) {
-        let names = approvers.iter().filter_map(|it| self.name_of(Subject::User(*it)).cloned()).collect();
+        let names =
+            approvers.iter().filter_map(|approver| self.name_of(Subject::User(*approver)).cloned()).collect();
         if let Some(erasure) = self.residency.erasures.get_mut(&project) {
             erasure.approved_by = names;
         }
@@ -166,8 +168,8 @@ impl Change<'_> {
         let deletions = self
             .events
             .iter()
-            .filter(|it| matches!(it.kind, EventKind::VmDeleted | EventKind::ResourceDeleted { .. }));
-        let projects: BTreeSet<ProjectId> = deletions.filter_map(|it| it.project).collect();
+            .filter(|event| matches!(event.kind, EventKind::VmDeleted | EventKind::ResourceDeleted { .. }));
+        let projects: BTreeSet<ProjectId> = deletions.filter_map(|deletion| deletion.project).collect();
         for project in projects {
             if self.state.is_being_erased(project) {
                 self.advance_erasure(project);
@@ -206,8 +208,9 @@ impl Change<'_> {
     /// Deletes the project's resources of the kinds that are due, dependent resources first: each kind is
     /// declared after the kinds that it uses.
     pub(super) fn drop_all(&mut self, project: ProjectId, is_due: impl Fn(Kind) -> bool) {
-        let own = self.state.resources.values().filter(|it| it.project == Some(project));
-        let keys: Vec<ResourceKey> = own.map(|it| it.key()).filter(|key| is_due(key.kind)).collect();
+        let own = self.state.resources.values().filter(|resource| resource.project == Some(project));
+        let keys: Vec<ResourceKey> =
+            own.map(|resource| resource.key()).filter(|key| is_due(key.kind)).collect();
         for key in keys.into_iter().rev() {
             // The resource may already have been deleted with the resource that it belongs to.
             if self.state.resources.contains_key(&key) {
@@ -219,12 +222,13 @@ impl Change<'_> {
     /// Deletes the project's images and keypairs. An image's data stays for as long as another project's disk
     /// reads from it.
     fn drop_images_and_keypairs(&mut self, project: ProjectId) {
-        let images = self.state.compute.images.values().filter(|it| it.project == project && !it.is_deleted);
+        let images =
+            self.state.compute.images.values().filter(|image| image.project == project && !image.is_deleted);
         for id in images.map(|it| it.id).collect::<Vec<_>>() {
             RetireImage { id }.apply(self).expect("no image was protected when the project was frozen");
         }
         self.drop_archives_of(project);
-        let keypairs = self.state.tenancy.keypairs.values().filter(|it| it.project == project);
+        let keypairs = self.state.tenancy.keypairs.values().filter(|keypair| keypair.project == project);
         for id in keypairs.map(|it| it.id).collect::<Vec<_>>() {
             DeleteKeypair { id }.apply(self).expect("the keypair was listed above");
         }

@@ -23,7 +23,7 @@ impl State {
     /// Checks that the volume's VM is not placed, because the VM would use the volume's head during the
     /// restore.
     fn has_no_placed_vm(&self, volume: &Resource) -> Verdict {
-        let vm = self.spec_of::<Volume>(volume.id).and_then(|it| self.compute.vms.get(&it.vm?));
+        let vm = self.spec_of::<Volume>(volume.id).and_then(|volume| self.compute.vms.get(&volume.vm?));
         match vm.filter(|vm| vm.placement.is_some()) {
             Some(vm) => Err(message::restored_volume_in_use(&volume.name, &vm.spec.name).invalid("volume")),
             None => Ok(()),
@@ -33,8 +33,9 @@ impl State {
     /// Returns the restore in progress on the volume. Refused as stale unless `head` is the epoch of the
     /// volume's current head.
     fn fill_at(&self, id: ResourceId, head: Epoch) -> Result<Fill, Rejection> {
-        let status = self.storage.volumes.get(&id).filter(|it| it.head.is_some() && it.epoch == head);
-        status.and_then(|it| it.fill).ok_or_else(|| message::fill_head_replaced().stale())
+        let status =
+            self.storage.volumes.get(&id).filter(|volume| volume.head.is_some() && volume.epoch == head);
+        status.and_then(|status| status.fill).ok_or_else(|| message::fill_head_replaced().stale())
     }
 
     fn fills_where(&self, is_meant: impl Fn(&Fill) -> bool) -> Vec<(ResourceId, Fill)> {

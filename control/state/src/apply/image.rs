@@ -132,11 +132,11 @@ impl Effect for DeleteImage {
         }
         // A volume that is being flattened (copying the image's data into its replicas) does not block the
         // deletion. The image's data is retained until the copy is complete.
-        let keeps_reading = |it: &Volume| it.flattening == Flattening::Off;
-        let is_obstacle = |it: &&Resource| {
-            !it.is_trashed()
-                && change.state.restored_mib(it.id).is_none()
-                && Volume::of(&it.spec).is_none_or(keeps_reading)
+        let keeps_reading = |volume: &Volume| volume.flattening == Flattening::Off;
+        let is_obstacle = |resource: &&Resource| {
+            !resource.is_trashed()
+                && change.state.restored_mib(resource.id).is_none()
+                && Volume::of(&resource.spec).is_none_or(keeps_reading)
         };
         if let Some(volume) = change.state.volumes_from(self.id).find(is_obstacle) {
             return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });

@@ -33,7 +33,9 @@ impl State {
     pub fn applicants(&self) -> impl Iterator<Item = (&JoinToken, &Applicant)> {
         let usable = |token: &&JoinToken| token.used.is_none() && token.expires_at > self.time;
         let tokens = self.join_tokens.values().filter(usable).filter(|token| self.needs_approval(token));
-        tokens.filter_map(|token| Some((token, token.applicant.as_ref().filter(|it| !it.is_approved)?)))
+        tokens.filter_map(|token| {
+            Some((token, token.applicant.as_ref().filter(|applicant| !applicant.is_approved)?))
+        })
     }
 
     /// Requires approval for joining servers if the city was founded just now. `InitCity` cannot set this,
@@ -81,7 +83,8 @@ impl Effect for RequestJoin {
         let token = change.state.join_tokens.get(&admission.token);
         let token = token.filter(|token| token.secret_digest == admission.secret_digest);
         let token = token.ok_or(Rejection::TokenUnknown)?;
-        let is_of_another = token.applicant.as_ref().is_some_and(|it| it.public_key != admission.public_key);
+        let is_of_another =
+            token.applicant.as_ref().is_some_and(|applicant| applicant.public_key != admission.public_key);
         if token.used.is_some() || is_of_another {
             return Err(Rejection::TokenUsed);
         }

@@ -53,13 +53,13 @@ impl Effect for DealSecret {
             return Err(stale("a holder of a share has left the city"));
         }
         let before = Arc::make_mut(&mut change.state.keys).dealing.replace(self.dealing.clone());
-        let old_code = before.map(|it| it.recovery_key);
+        let old_code = before.map(|dealing| dealing.recovery_key);
         if change.state.level >= Level::FOURTH && old_code != Some(self.dealing.recovery_key) {
             // Record that the existing backup folders keep their old keys. This also applies to the city's
             // first recovery code, because earlier states contain those keys in clear text.
             let left = std::mem::take(&mut Arc::make_mut(&mut change.state.keys).left_folders);
             let schedules = change.state.each::<BackupSchedule>();
-            let folders = schedules.map(|(_, it)| folder_id(it.repository)).chain(left).collect();
+            let folders = schedules.map(|(_, schedule)| folder_id(schedule.repository)).chain(left).collect();
             change.pin_keys(folders);
             if old_code.is_some() {
                 change.rotate_keys(self.dealing.generation);
@@ -86,7 +86,8 @@ impl Change<'_> {
 
         // At level 4, the targets keep their keys. Each one in use gets a last backup of the city's state, so that the new recovery
         // code opens it. A target that has received no data since an earlier key rotation is included only if no target is in use.
-        let is_in_use = |it: &BackupTarget| it.access.rotation == before || it.settings.accepts_old_key;
+        let is_in_use =
+            |target: &BackupTarget| target.access.rotation == before || target.settings.accepts_old_key;
         let has_none = !self.state.backups.targets.values().any(is_in_use);
         each(&mut self.state.backups.targets, |target| {
             if has_none || is_in_use(target) {

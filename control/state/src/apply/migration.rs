@@ -96,7 +96,8 @@ impl Change<'_> {
     /// remove the VM that it has prepared.
     pub(super) fn fail_migration(&mut self, id: VmId, why: &str) {
         let Some(vm) = self.state.compute.vms.get(&id).cloned() else { return };
-        let Some(migration) = vm.control.migration.as_deref().filter(|it| it.is_in_progress()) else {
+        let Some(migration) = vm.control.migration.as_deref().filter(|migration| migration.is_in_progress())
+        else {
             return;
         };
         if migration.is_before_handover() {
@@ -116,7 +117,9 @@ impl Change<'_> {
     /// Fails the migrations that can no longer be handed over. Runs after every command.
     pub(super) fn settle_migrations(&mut self) {
         let state = &*self.state;
-        let broken = state.migrations().filter_map(|(vm, it)| Some((vm.id, broken_premise(state, vm, it)?)));
+        let broken = state
+            .migrations()
+            .filter_map(|(vm, migration)| Some((vm.id, broken_premise(state, vm, migration)?)));
         for (vm, why) in broken.collect::<Vec<_>>() {
             self.fail_migration(vm, &why);
         }
@@ -124,7 +127,8 @@ impl Change<'_> {
 
     pub(super) fn migration_seen(&mut self, node: NodeId, id: VmId, epoch: Epoch, report: &MigrationReport) {
         let Some(vm) = self.state.compute.vms.get(&id).cloned() else { return };
-        let is_meant = |it: &&Migration| it.epoch == epoch || scp_mutant::on("migration-epoch-ignored");
+        let is_meant =
+            |migration: &&Migration| migration.epoch == epoch || scp_mutant::on("migration-epoch-ignored");
         let Some(migration) = vm.migration().filter(is_meant) else { return };
         let is_copying = migration.phase == MigrationPhase::Copying;
         match report {
@@ -163,7 +167,8 @@ impl Change<'_> {
     }
 
     fn migration_ended(&mut self, vm: &Vm, is_same_guest: bool) {
-        let resuming = vm.control.migration.as_deref().filter(|it| it.phase == MigrationPhase::Resuming);
+        let resuming =
+            vm.control.migration.as_deref().filter(|migration| migration.phase == MigrationPhase::Resuming);
         let Some(&Migration { from, to, .. }) = resuming else { return };
         if !is_same_guest {
             return self

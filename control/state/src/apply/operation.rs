@@ -39,7 +39,7 @@ impl Effect for ChangeOperation {
         let (id, state) = (self.id, &*change.state);
         let work = match &self.change {
             OperationChange::Start { work, .. } => Some(work),
-            _ => state.operations.get(id).map(|it| &it.work),
+            _ => state.operations.get(id).map(|operation| &operation.work),
         };
         if work.is_none_or(|work| work.subject() != self.subject) {
             return Err(message::unknown_operation().invalid("operation"));
@@ -86,7 +86,9 @@ impl Effect for ChangeOperation {
             OperationChange::Renew => return change.note_lease(id, RENEWED),
             OperationChange::Release => return change.note_lease(id, RELEASED),
             OperationChange::Cancel => {
-                let Some(operation) = state.operations.running.get(&id).filter(|it| it.may_cancel()) else {
+                let Some(operation) =
+                    state.operations.running.get(&id).filter(|operation| operation.may_cancel())
+                else {
                     return Ok(());
                 };
                 let mut operation = Operation::clone(operation);
@@ -151,19 +153,19 @@ impl State {
             Some(operation) if operation.epoch == epoch => Ok(Operation::clone(operation)),
             other => Err(Rejection::StaleEpoch {
                 got: epoch.0,
-                granted: other.map_or(self.index, |it| it.epoch.0),
+                granted: other.map_or(self.index, |operation| operation.epoch.0),
             }),
         }
     }
 
     fn goes_with_its_vm(&self, key: ResourceKey) -> bool {
-        let vm = self.resources.get(&key).and_then(|it| self.compute.vms.get(&it.made_for?));
-        vm.is_some_and(|it| it.is_deleting())
+        let vm = self.resources.get(&key).and_then(|resource| self.compute.vms.get(&resource.made_for?));
+        vm.is_some_and(|vm| vm.is_deleting())
     }
 
     fn operation_of(&self, id: OperationId, epoch: Epoch, runner: NodeId) -> Result<Operation, Rejection> {
         Some(self.operation_at(id, epoch)?)
-            .filter(|it| it.runner == runner)
+            .filter(|operation| operation.runner == runner)
             .ok_or_else(|| message::other_runner().invalid("runner"))
     }
 }
@@ -176,18 +178,28 @@ impl Change<'_> {
         if matches!(work, Work::Workflow(_)) && operations.get(id).is_some() {
             return Ok(());
         }
-        if let Some(known) = operations.get(id).filter(|it| !matches!(it.phase, OperationPhase::Failed(_))) {
+        if let Some(known) =
+            operations.get(id).filter(|operation| !matches!(operation.phase, OperationPhase::Failed(_)))
+        {
             return if known.work == work { Ok(()) } else { Err(Rejection::KeyReused) };
         }
-        work.project().map(|it| self.state.known_project(it)).transpose()?;
+        work.project().map(|project| self.state.known_project(project)).transpose()?;
         self.state.known_node(runner)?;
-        if let Work::Workflow(it) = &work {
-            coded_bytes_within("body", plain_len(it.parameters.as_bytes()), OPERATION_PARAMETERS_BYTES_MAX)?;
+        if let Work::Workflow(workflow) = &work {
+            coded_bytes_within(
+                "body",
+                plain_len(workflow.parameters.as_bytes()),
+                OPERATION_PARAMETERS_BYTES_MAX,
+            )?;
         }
         if operations.rival_of(&work).is_some() {
             return Err(Rejection::NameTaken { kind: "operation".into(), name: work.name().to_string() });
         }
-        let running = operations.running.values().filter(|it| it.work.project() == work.project()).count();
+        let running = operations
+            .running
+            .values()
+            .filter(|operation| operation.work.project() == work.project())
+            .count();
         if running >= OPERATIONS_OF_PROJECT_MAX {
             return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
         }
@@ -222,7 +234,9 @@ impl Change<'_> {
     /// Records in a checkpoint that a download's client has renewed or released its lease. `changed_at` is
     /// not updated, because the scheduler uses it to detect a silent runner.
     fn note_lease(&mut self, id: OperationId, checkpoint: &str) -> Verdict {
-        if let Some(mut operation) = self.state.operations.running.get(&id).map(|it| Operation::clone(it)) {
+        if let Some(mut operation) =
+            self.state.operations.running.get(&id).map(|operation| Operation::clone(operation))
+        {
             operation.checkpoints.insert(checkpoint.into(), self.index.to_string());
             self.state.operations.store(operation);
         }
@@ -237,8 +251,8 @@ impl Change<'_> {
         step: impl FnOnce(&mut Self) -> Verdict,
     ) -> Verdict {
         let mut operation = self.state.operation_at(fence.operation, fence.epoch)?;
-        let created = command.filter(|it| audit::created(it).is_some()).map(audit::subject_of);
-        let created = created.filter(|it| self.state.name_of(*it).is_none());
+        let created = command.filter(|command| audit::created(command).is_some()).map(audit::subject_of);
+        let created = created.filter(|subject| self.state.name_of(*subject).is_none());
         operation.created.extend(created);
         if let Some(Command::ChangeResource(it)) = command
             && let (Spec::Database(new), Some(old)) = (&it.spec, self.state.spec_of::<Database>(it.id))
@@ -278,10 +292,15 @@ impl Change<'_> {
     /// the project would not erase the copy.
     pub(super) fn cancel_copies_of(&mut self, project: ProjectId) {
         let source = Subject::Project(project);
-        for (_, it) in self.state.operations.running.clone() {
-            let is_copy = it.work.recreates() && it.work.project().is_none() && !it.created.contains(&source);
-            if is_copy && it.work.subject() == source && !it.is_published {
-                self.store_operation(Operation { phase: OperationPhase::Cancelled, ..Operation::clone(&it) });
+        for (_, operation) in self.state.operations.running.clone() {
+            let is_copy = operation.work.recreates()
+                && operation.work.project().is_none()
+                && !operation.created.contains(&source);
+            if is_copy && operation.work.subject() == source && !operation.is_published {
+                self.store_operation(Operation {
+                    phase: OperationPhase::Cancelled,
+                    ..Operation::clone(&operation)
+                });
             }
         }
     }
@@ -310,7 +329,8 @@ impl Change<'_> {
                 }
             }
             let ended = &mut self.state.operations.ended;
-            let oldest = ended.values().min_by_key(|it| it.ended_at).map(|it| it.id);
+            let oldest =
+                ended.values().min_by_key(|operation| operation.ended_at).map(|operation| operation.id);
             if let Some(oldest) = oldest.filter(|_| ended.len() >= OPERATIONS_ENDED_MAX) {
                 ended.remove(&oldest);
             }
@@ -348,7 +368,7 @@ impl Change<'_> {
             }
         }
         // Try once more, because an older object may have blocked the deletion of a newer one.
-        operation.created.retain(|it| !self.delete_created(*it));
+        operation.created.retain(|subject| !self.delete_created(*subject));
         for (database, user) in std::mem::take(&mut operation.database_users) {
             self.remove_database_user(database, &user);
         }
@@ -373,7 +393,7 @@ impl Change<'_> {
     /// Removes a database user, unless an application has been bound with it meanwhile.
     fn remove_database_user(&mut self, id: ResourceId, user: &str) -> Option<()> {
         let mut bindings = self.state.apps().flat_map(|app| app.spec.template.databases.values());
-        let is_unused = bindings.all(|it| it.database != id || it.user.as_str() != user);
+        let is_unused = bindings.all(|binding| binding.database != id || binding.user.as_str() != user);
         drop(bindings);
         let basis = self.state.resources.get(&ResourceKey { kind: Kind::Database, id })?.generation;
         let mut database = self.state.spec_of::<Database>(id).filter(|_| is_unused)?.clone();

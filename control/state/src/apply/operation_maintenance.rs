@@ -43,7 +43,7 @@ impl Change<'_> {
         let Some(before) = drained else { return };
         // If `keeps_data` is clear, the drain has ended or was turned into a full drain, so leave the node
         // alone.
-        let Some(node) = self.state.nodes.get(&before.node).filter(|it| it.keeps_data) else { return };
+        let Some(node) = self.state.nodes.get(&before.node).filter(|node| node.keeps_data) else { return };
         if operation.is_published && !node.is_up() {
             operation.drained = Some(before);
             return;
@@ -57,7 +57,11 @@ impl Change<'_> {
     /// data and no replica can take over.
     pub(super) fn cancel_upgrade_of(&mut self, operation: &Operation) -> Verdict {
         let is_running = |id: &ResourceId| {
-            self.state.storage.databases.get(id).is_some_and(|it| it.upgrade_in_progress().is_some())
+            self.state
+                .storage
+                .databases
+                .get(id)
+                .is_some_and(|database| database.upgrade_in_progress().is_some())
         };
         let Some(database) = operation.upgraded.filter(is_running) else { return Ok(()) };
         StepDatabase { database, step: DatabaseStep::Cancel }.apply(self)
@@ -65,7 +69,13 @@ impl Change<'_> {
 
     /// Makes the upgrade's operation irreversible, because the database now has its new version.
     pub(super) fn publish_upgrade(&mut self, database: ResourceId) {
-        let found = self.state.operations.running.values().find(|it| it.upgraded == Some(database)).cloned();
+        let found = self
+            .state
+            .operations
+            .running
+            .values()
+            .find(|operation| operation.upgraded == Some(database))
+            .cloned();
         if let Some(operation) = found {
             self.state.operations.store(Operation { is_published: true, ..Operation::clone(&operation) });
         }

@@ -114,7 +114,7 @@ fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
     for kind in
         networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup, Kind::Alert])
     {
-        let of_project = change.state.resources_of(kind).filter(|it| it.project == Some(project));
+        let of_project = change.state.resources_of(kind).filter(|resource| resource.project == Some(project));
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));
     }

@@ -43,7 +43,9 @@ impl Effect for ChangeLogins {
             Self::Leave { user, version } => {
                 let user = change.state.tenancy.users.get(user).cloned();
                 let Some(user) = user else { return Err(Rejection::NotFound { subject: self.subject() }) };
-                user.external.iter().try_for_each(|it| is_current(change.state, &it.provider, *version))?;
+                user.external
+                    .iter()
+                    .try_for_each(|account| is_current(change.state, &account.provider, *version))?;
                 leave(change, user);
                 Ok(())
             }
@@ -60,7 +62,7 @@ impl Effect for ChangeLogins {
 }
 
 fn is_current(state: &State, name: &Name, version: u64) -> Verdict {
-    let current = state.provider(name).map_or(0, |it| it.version);
+    let current = state.provider(name).map_or(0, |provider| provider.version);
     if current == version { Ok(()) } else { Err(message::provider_changed(name).stale()) }
 }
 
@@ -80,7 +82,8 @@ fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Ve
         return Err(message::too_many_providers(PROVIDERS_MAX).limit_reached());
     }
     // A different issuer has different users.
-    let is_replaced = change.state.provider(name).is_some_and(|it| it.issuer() != provider.issuer());
+    let is_replaced =
+        change.state.provider(name).is_some_and(|existing| existing.issuer() != provider.issuer());
     let city = change.state.city.as_mut().ok_or(Rejection::NotInitialised)?;
     city.providers.insert(name.clone(), Arc::new(Provider { version: change.index, ..provider.clone() }));
     for user in users_of(change.state, name) {
@@ -105,7 +108,7 @@ fn sync(
     let person = person.clone();
     match change.state.user_of_account(account).cloned() {
         Some(user) if user.id == id => {
-            let enabled = user.enabled || user.external.as_ref().is_some_and(|it| it.has_left);
+            let enabled = user.enabled || user.external.as_ref().is_some_and(|account| account.has_left);
             let mut user = User { enabled, person, ..user };
             link(&mut user, account, change.now());
             store(change, user);

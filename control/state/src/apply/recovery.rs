@@ -36,17 +36,18 @@ impl State {
         if former.backups.targets.is_empty() {
             return;
         }
-        let volumes = former.storage.volumes.iter().filter(|(_, it)| {
-            it.contents == Contents::Untouched
-                && it.fill.is_none()
-                && it.reverting.is_none()
-                && it.began_as.is_none()
+        let volumes = former.storage.volumes.iter().filter(|(_, status)| {
+            status.contents == Contents::Untouched
+                && status.fill.is_none()
+                && status.reverting.is_none()
+                && status.began_as.is_none()
         });
-        let databases = former.storage.databases.iter().filter(|(id, it)| {
-            it.generation == 0 && former.spec_of::<Database>(**id).is_some_and(|it| it.from.is_none())
+        let databases = former.storage.databases.iter().filter(|(id, status)| {
+            status.generation == 0
+                && former.spec_of::<Database>(**id).is_some_and(|database| database.from.is_none())
         });
         let lineage = Arc::make_mut(&mut self.backups.lineage);
-        lineage.unwritten.retain(|it| former.is_store_lost(*it));
+        lineage.unwritten.retain(|store| former.is_store_lost(*store));
         lineage.unwritten.extend(volumes.map(|(id, _)| ResourceKey { kind: Kind::Volume, id: *id }));
         lineage.unwritten.extend(databases.map(|(id, _)| ResourceKey { kind: Kind::Database, id: *id }));
         lineage.servers_needed = lineage.servers_needed.max(former.nodes.len().min(SERVERS_NEEDED_MAX) as u8);
@@ -56,7 +57,9 @@ impl State {
     /// Clears the failures of the tasks that list each repository's snapshots, so that a repeated recovery
     /// does not wait for their backoff.
     pub(super) fn retry_listings(&mut self) {
-        each(&mut self.backups.repositories, |it| drop(it.status.failures.remove(&RepositoryTask::Index)));
+        each(&mut self.backups.repositories, |repository| {
+            drop(repository.status.failures.remove(&RepositoryTask::Index))
+        });
     }
 }
 

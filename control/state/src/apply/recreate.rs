@@ -42,7 +42,11 @@ impl State {
     /// Those objects are not in use, so they must raise no warning.
     pub fn without_restores(&self) -> Self {
         let mut state = self.clone();
-        for operation in self.operations.running.values().filter(|it| it.work.recreates() && !it.is_published)
+        for operation in self
+            .operations
+            .running
+            .values()
+            .filter(|operation| operation.work.recreates() && !operation.is_published)
         {
             let mut change = Change::new(&mut state, self.index, operation.actor);
             change.undo(&mut Operation::clone(operation));
@@ -66,8 +70,8 @@ impl Change<'_> {
         restoration: &Restoration,
     ) -> Verdict {
         let subject = amend.subject;
-        let operation = amend.fence.and_then(|it| self.state.operations.running.get(&it.operation));
-        let work = operation.map(|it| &it.work).filter(|it| it.recreates());
+        let operation = amend.fence.and_then(|fence| self.state.operations.running.get(&fence.operation));
+        let work = operation.map(|operation| &operation.work).filter(|work| work.recreates());
         let work = work.ok_or_else(|| message::unknown_operation().invalid("operation"))?;
         if self.state.name_of(subject).is_some() {
             return Err(Rejection::IdTaken { subject });
@@ -135,7 +139,7 @@ impl Change<'_> {
             }
         }
         if let Some(mut approvers) = saved.approvers.clone() {
-            approvers.retain(|it| tenancy.users.contains_key(it));
+            approvers.retain(|approver| tenancy.users.contains_key(approver));
             tenancy.approvers.insert(Some(id), approvers);
         }
         let Some(rules) = saved.rules.clone() else { return Ok(()) };
@@ -158,7 +162,7 @@ impl Change<'_> {
             (image.content, image.pending) = (create.content.clone(), None);
             image.settings = ImageSettings { members: Default::default(), ..settings.clone() };
         }
-        compute.origins.extend(create.origin.clone().map(|it| (create.id, it)));
+        compute.origins.extend(create.origin.clone().map(|origin| (create.id, origin)));
         compute.uefi_images.extend((create.firmware == Firmware::Uefi).then_some(create.id));
         Ok(())
     }
@@ -233,7 +237,11 @@ impl Change<'_> {
             if !is_new {
                 self.reattach(create.spec.project, key, |spec| attached_to(id, spec));
             }
-            let disk = self.state.spec_of::<Volume>(key.id).filter(|it| is_new || it.vm == Some(id)).copied();
+            let disk = self
+                .state
+                .spec_of::<Volume>(key.id)
+                .filter(|volume| is_new || volume.vm == Some(id))
+                .copied();
             if let Some(disk) = disk.filter(|_| key.kind == Kind::Volume) {
                 let spec = Spec::Volume(Volume { vm: Some(id), is_root: Some(key) == root, ..disk });
                 self.replace_resource(Resource {
@@ -252,9 +260,10 @@ impl Change<'_> {
         }
         // Set `has_lost_port` if the VM has no port; otherwise it would get a new one in the project's default network.
         let has_no_port = self.state.ports_of(id).next().is_none();
-        if let Some(own) = self.state.compute.vms.get_mut(&id).map(|it| &mut it.control) {
-            let disks = control.devices.iter().filter(|it| it.kind == Kind::Volume);
-            (own.disk_slots, own.has_lost_port) = (disks.map(|it| Some(it.id)).collect(), has_no_port);
+        if let Some(own) = self.state.compute.vms.get_mut(&id).map(|vm| &mut vm.control) {
+            let disks = control.devices.iter().filter(|device| device.kind == Kind::Volume);
+            (own.disk_slots, own.has_lost_port) =
+                (disks.map(|device| Some(device.id)).collect(), has_no_port);
             (own.is_locked, own.shutdown_timeout_s) = (control.is_locked, control.shutdown_timeout_s);
         }
         Ok(())
@@ -275,7 +284,7 @@ impl Change<'_> {
                 Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                     let status = self.app_status(id);
                     status.cron_handled.values_mut().for_each(|at| *at = now);
-                    status.releases.values_mut().for_each(|it| it.waiting_since = now);
+                    status.releases.values_mut().for_each(|release| release.waiting_since = now);
                 }
                 // Start a new revision, so that a share gets its server and a database's primary admits
                 // clients.

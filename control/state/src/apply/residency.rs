@@ -92,7 +92,9 @@ impl Effect for SetDataClass {
             return Ok(());
         }
         let residency = change.state.residency.projects.get(&project).cloned().unwrap_or_default();
-        if let Some(class) = class.filter(|class| !residency.all().all(|it| it.classes.contains(class))) {
+        if let Some(class) =
+            class.filter(|class| !residency.all().all(|residency| residency.classes.contains(class)))
+        {
             return Err(invalid("class", format!("its project has no {class} data")));
         }
         if let Subject::Image(image) = subject
@@ -105,7 +107,9 @@ impl Effect for SetDataClass {
             ));
         }
         let (now, before) = (change.now(), change.state.residency.data_classes.clone());
-        let places = |all: &[Misplaced]| all.iter().map(|it| (it.node, it.holding)).collect::<BTreeSet<_>>();
+        let places = |all: &[Misplaced]| {
+            all.iter().map(|misplaced| (misplaced.node, misplaced.holding)).collect::<BTreeSet<_>>()
+        };
         let known = change.state.misplaced_by(now).map(|all| places(&all));
         match class {
             Some(class) => drop(change.state.residency.data_classes.insert(subject, class)),
@@ -113,7 +117,7 @@ impl Effect for SetDataClass {
         }
         let there = change.state.misplaced_by(now).into_iter().zip(known);
         let new = there.map(|(there, known)| {
-            let is_new = |it: &Misplaced| !known.contains(&(it.node, it.holding));
+            let is_new = |misplaced: &Misplaced| !known.contains(&(misplaced.node, misplaced.holding));
             there.into_iter().filter(is_new).collect::<Vec<_>>()
         });
         if let Some(new) = new.into_iter().find(|new| !new.is_empty()) {
@@ -164,7 +168,7 @@ fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
 }
 
 fn misplaced(state: &State, broken: &[Misplaced]) -> Rejection {
-    let named = broken.iter().take(MISPLACED_NAMED_MAX).map(|it| state.describe(it));
+    let named = broken.iter().take(MISPLACED_NAMED_MAX).map(|misplaced| state.describe(misplaced));
     let first = named.collect::<Vec<_>>().join("; ");
     Rejection::DataMisplaced { count: broken.len() as u64, first }
 }
@@ -190,10 +194,20 @@ impl State {
     }
 
     /// Describes a misplaced holding: `copy of volume shop on n3 (clause 1: …)`.
-    pub fn describe(&self, it: &Misplaced) -> String {
-        let node = self.nodes.get(&it.node).map_or_else(String::new, |node| node.profile.name.to_string());
-        let name = self.residency.holdings.get(&(it.node, it.holding)).map(|held| held.name.to_string());
-        let trash = if self.is_kept_for_trash(it.holding) { " in the trash" } else { "" };
-        format!("{} {}{trash} on {node} ({})", it.holding, name.unwrap_or_default(), it.forbidden)
+    pub fn describe(&self, misplaced: &Misplaced) -> String {
+        let node =
+            self.nodes.get(&misplaced.node).map_or_else(String::new, |node| node.profile.name.to_string());
+        let name = self
+            .residency
+            .holdings
+            .get(&(misplaced.node, misplaced.holding))
+            .map(|held| held.name.to_string());
+        let trash = if self.is_kept_for_trash(misplaced.holding) { " in the trash" } else { "" };
+        format!(
+            "{} {}{trash} on {node} ({})",
+            misplaced.holding,
+            name.unwrap_or_default(),
+            misplaced.forbidden
+        )
     }
 }

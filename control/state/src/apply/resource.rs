@@ -30,7 +30,7 @@ impl Effect for CreateResource {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let kind = self.spec.kind();
         let key = ResourceKey { kind, id: self.id };
-        if let Some(there) = change.state.resources.get(&key).filter(|it| !it.is_trashed()) {
+        if let Some(there) = change.state.resources.get(&key).filter(|resource| !resource.is_trashed()) {
             let draft =
                 Draft { id: self.id, name: &there.name, project: there.project, before: Some(&there.spec) };
             let asked = resources::complete(change.state, &draft, self.spec.clone());
@@ -143,7 +143,7 @@ fn is_part(user: &Resource) -> bool {
 
 impl State {
     pub(super) fn known_resource(&self, key: ResourceKey) -> Result<Arc<Resource>, Rejection> {
-        let known = self.resources.get(&key).filter(|it| !it.is_trashed()).cloned();
+        let known = self.resources.get(&key).filter(|resource| !resource.is_trashed()).cloned();
         known.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
     }
 
@@ -163,7 +163,8 @@ impl State {
                 return Err(scp_model::message::too_many_alerts(PROJECT_ALERTS_MAX).limit_reached());
             }
         } else if let Some(project) = project {
-            let temporary = self.proof_objects(project).filter(|it| it.kind() == kind.word()).count() as u64;
+            let temporary =
+                self.proof_objects(project).filter(|object| object.kind() == kind.word()).count() as u64;
             let (limit, used) =
                 (self.quota_of(project, kind), self.count_of(project, kind).saturating_sub(temporary));
             self.known_project(project)?;
@@ -267,7 +268,7 @@ impl Change<'_> {
                 // Do not let a new image lower the volume's data class, because its snapshots still contain
                 // the former image's data.
                 if let Some(class) =
-                    class.filter(|it| self.state.class_of_copy(key.id).is_some_and(|now| now < *it))
+                    class.filter(|class| self.state.class_of_copy(key.id).is_some_and(|now| now < *class))
                 {
                     self.state.residency.data_classes.insert(Subject::Resource(key), class);
                 }
@@ -406,7 +407,8 @@ pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
         (Kind::LoadBalancer, "load balancer"),
     ];
     let left = left.map(|(kind, word)| (state.count_of(project, kind), word));
-    let roots = state.app_settings().roots.values().filter_map(|it| state.compute.images.get(&it.archive));
+    let roots =
+        state.app_settings().roots.values().filter_map(|root| state.compute.images.get(&root.archive));
     let roots = (roots.filter(|archive| archive.project == project).count() as u64, "added runtime");
     left.into_iter()
         .chain([roots])

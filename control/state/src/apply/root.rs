@@ -22,7 +22,7 @@ impl Change<'_> {
         let known = self.state.apps.roots.get(root).cloned().unwrap_or_default();
         let was_missing = self.state.root_archive(root).is_none();
         let failed = |why: &str| {
-            let count = known.failure.as_ref().map_or(1, |it| it.count.saturating_add(1));
+            let count = known.failure.as_ref().map_or(1, |failure| failure.count.saturating_add(1));
             let failure = RootFailure { count, at: now, why: clipped(why, MESSAGE_BYTES_MAX) };
             BuiltRoot { failure: Some(failure), ..known.clone() }
         };
@@ -49,11 +49,13 @@ impl Change<'_> {
         self.state.apps.roots.insert(root.clone(), entry);
         // Only the records are removed here; the scheduler deletes their archives.
         let unused =
-            self.state.apps.roots.keys().filter(|it| !it.packages.is_empty() && !in_use.contains(it));
+            self.state.apps.roots.keys().filter(|root| !root.packages.is_empty() && !in_use.contains(root));
         for root in unused.cloned().collect::<Vec<_>>() {
             self.state.apps.roots.remove(&root);
         }
-        if let Some(Software::Engine(engine)) = root.recipe().map(|it| it.software).filter(|_| was_missing) {
+        if let Some(Software::Engine(engine)) =
+            root.recipe().map(|recipe| recipe.software).filter(|_| was_missing)
+        {
             self.refresh_members(|database| database.engine == engine);
         }
     }

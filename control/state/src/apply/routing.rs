@@ -72,13 +72,14 @@ impl Change<'_> {
             self.refresh_members(|_| true);
         }
         let Some(acme) = &self.state.app_settings().acme else { return };
-        if before.acme.as_ref().is_some_and(|it| it.directory == acme.directory) {
+        if before.acme.as_ref().is_some_and(|former| former.directory == acme.directory) {
             return;
         }
-        let ordered = self.state.each::<Certificate>().filter(|(_, it)| it.is_acme);
-        let ordered: Vec<_> = ordered.map(|(resource, it)| (resource.key(), it.clone())).collect();
-        for (key, it) in ordered {
-            let due = Certificate { is_interim: it.issued.is_some(), failure: None, ..it };
+        let ordered = self.state.each::<Certificate>().filter(|(_, certificate)| certificate.is_acme);
+        let ordered: Vec<_> =
+            ordered.map(|(resource, certificate)| (resource.key(), certificate.clone())).collect();
+        for (key, certificate) in ordered {
+            let due = Certificate { is_interim: certificate.issued.is_some(), failure: None, ..certificate };
             self.respec(key, Spec::Certificate(due));
         }
     }

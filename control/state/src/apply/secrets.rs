@@ -27,7 +27,7 @@ impl Effect for SealSecrets {
             return Err(message::secrets_changed().stale());
         }
         let sealed: BTreeMap<Vec<u8>, &String> =
-            clear.iter().map(|it| it.to_vec()).zip(&self.sealed).collect();
+            clear.iter().map(|secret| secret.to_vec()).zip(&self.sealed).collect();
         change.whole(|change| {
             let replace = &mut |value: &[u8]| Some(sealed.get(value)?.as_bytes().to_vec());
             replace_in(change.state, &self.holder, replace)?;
@@ -47,7 +47,7 @@ fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_
             }
             if let Some(status) = state.apps.statuses.get_mut(&key.id).filter(|_| key.kind == Kind::App) {
                 Arc::make_mut(status).replace_secrets(replace);
-                status.releases.values().try_for_each(|it| template_fits(level, &it.template))?;
+                status.releases.values().try_for_each(|release| template_fits(level, &release.template))?;
             }
         }
         SecretHolder::Vm(id) => {

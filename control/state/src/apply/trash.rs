@@ -34,7 +34,8 @@ fn holds_no_data() -> Rejection {
 impl Effect for MoveToTrash {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
-        let has_trash = state.project_of(self.subject).is_some_and(|it| state.trash_retention_s(it) > 0);
+        let has_trash =
+            state.project_of(self.subject).is_some_and(|project| state.trash_retention_s(project) > 0);
         match self.subject {
             Subject::Vm(id) => {
                 if state.known_vm(id)?.is_deleting() {
@@ -143,7 +144,7 @@ impl State {
                 }
                 self.compute.vms.get(&id).is_some_and(|vm| vm.is_protected)
             }
-            Subject::Resource(key) => self.resources.get(&key).is_some_and(|it| it.is_protected),
+            Subject::Resource(key) => self.resources.get(&key).is_some_and(|resource| resource.is_protected),
             _ => false,
         };
         if is_protected { Err(Rejection::Protected { subject }) } else { Ok(()) }
@@ -159,10 +160,10 @@ impl State {
     fn former_disks(&self, vm: VmId) -> Vec<FormerDisk> {
         let ids = self.disk_slots(vm).into_iter().flatten();
         ids.filter_map(|id| self.resources.get(&ResourceKey { kind: Kind::Volume, id }))
-            .map(|it| FormerDisk {
-                id: it.id,
-                name: it.name.clone(),
-                is_deleted_with_vm: it.made_for == Some(vm),
+            .map(|resource| FormerDisk {
+                id: resource.id,
+                name: resource.name.clone(),
+                is_deleted_with_vm: resource.made_for == Some(vm),
             })
             .collect()
     }
@@ -207,8 +208,12 @@ impl Change<'_> {
         let mut own = self.made_for(id);
         own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));
         let parts = own.iter().filter_map(|key| state.resources.get(key));
-        let parts = parts.map(|it| VmPart { id: it.id, name: it.name.clone(), spec: it.spec.clone() });
-        let devices = state.ports_of(id).map(|(it, _)| it).chain(state.volumes_of(id).map(|(it, _)| it));
+        let parts =
+            parts.map(|part| VmPart { id: part.id, name: part.name.clone(), spec: part.spec.clone() });
+        let devices = state
+            .ports_of(id)
+            .map(|(resource, _)| resource)
+            .chain(state.volumes_of(id).map(|(resource, _)| resource));
         let floating_ips = state.ports_of(id).filter_map(|(port, _)| {
             let floating = *state.derived.resources.floating_of.get(&port.id)?;
             (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
@@ -224,7 +229,7 @@ impl Change<'_> {
             created_at: vm.created_at,
             has_nesting: state.compute.nesting.contains(&Subject::Vm(id)),
             parts: parts.collect(),
-            attached: devices.filter(|it| it.made_for != Some(id)).map(Resource::key).collect(),
+            attached: devices.filter(|device| device.made_for != Some(id)).map(Resource::key).collect(),
             floating_ips: floating_ips.collect(),
             disks,
         };
@@ -359,7 +364,7 @@ impl Change<'_> {
         let purged = self
             .state
             .resources_and_trash_of(Kind::Volume)
-            .filter(|it| it.is_purged() && it.project == Some(project));
+            .filter(|resource| resource.is_purged() && resource.project == Some(project));
         let keys: Vec<ResourceKey> = self.state.trash_of(project).chain(purged).map(Resource::key).collect();
         keys.into_iter().for_each(|key| self.purge(key, PurgeReason::ProjectDeleted));
     }
@@ -371,7 +376,7 @@ impl Change<'_> {
             _ => self.state.is_only_copy(key.id, node),
         };
         let lost: Vec<ResourceKey> =
-            self.state.deleted_on(node).map(|it| it.entry.key()).filter(is_lost).collect();
+            self.state.deleted_on(node).map(|deleted| deleted.entry.key()).filter(is_lost).collect();
         lost.into_iter().for_each(|key| self.purge(key, PurgeReason::StorageRemoved));
     }
 }

@@ -82,8 +82,8 @@ fn person_fits(state: &State, id: UserId, person: &Person) -> Verdict {
             return Err(message::too_long(text.len(), Person::BYTES_MAX).invalid(field));
         }
     }
-    let other = state.local_user_with_email(&person.email).filter(|it| it.id != id);
-    other.map_or(Ok(()), |it| Err(message::email_taken(&it.name).invalid("email")))
+    let other = state.local_user_with_email(&person.email).filter(|user| user.id != id);
+    other.map_or(Ok(()), |user| Err(message::email_taken(&user.name).invalid("email")))
 }
 
 impl Effect for UpdateUser {
@@ -118,7 +118,7 @@ impl Effect for UpdateUser {
         if let Some(account) = user.external.as_ref().filter(|_| changed != *user) {
             return Err(message::managed_by_provider(&user.name, &account.provider).invalid("user"));
         }
-        changed.external.iter_mut().for_each(|it| it.has_left &= self.enabled.is_none());
+        changed.external.iter_mut().for_each(|account| account.has_left &= self.enabled.is_none());
         changed.enabled = self.enabled.unwrap_or(changed.enabled);
         let is_enabled_again = changed.enabled && !user.enabled && change.state.level >= Level::FOURTH;
         if self.revoke_tokens || is_enabled_again {

@@ -47,7 +47,7 @@ impl Effect for ChangeVault {
         match &self.change {
             VaultChange::Set(settings) => {
                 treaty.and_then(|_| settings_are_acceptable(settings))?;
-                of_target.map_or(Ok(()), |it| it.apply(change))?;
+                of_target.map_or(Ok(()), |command| command.apply(change))?;
                 let new = || Vault {
                     settings: settings.clone(),
                     added_at: now,
@@ -62,7 +62,7 @@ impl Effect for ChangeVault {
             }
             VaultChange::Remove => {
                 change.vault(city)?;
-                of_target.map_or(Ok(()), |it| it.apply(change))?;
+                of_target.map_or(Ok(()), |command| command.apply(change))?;
                 change.state.residency.vaults.remove(city);
             }
             VaultChange::BackUp => treaty.and_then(|_| change.vault(city))?.backup_request = Some(index),
@@ -134,8 +134,10 @@ impl Effect for ReportVault {
 
 fn bounded(run: &VaultRun) -> VaultRun {
     let failures = run.failures.iter().take(FAILURES_MAX);
-    let clip =
-        |it: &VaultFailure| VaultFailure { subject: it.subject, why: clipped(&it.why, MESSAGE_BYTES_MAX) };
+    let clip = |failure: &VaultFailure| VaultFailure {
+        subject: failure.subject,
+        why: clipped(&failure.why, MESSAGE_BYTES_MAX),
+    };
     VaultRun { failures: failures.map(clip).collect(), ..*run }
 }
 
@@ -150,7 +152,7 @@ impl Change<'_> {
     fn list_sent(&mut self, partner: &Name, subjects: &[Subject], until: Timestamp) -> Verdict {
         let (state, now) = (&*self.state, self.now());
         let country = state.vault_treaty(partner, now).map_err(stale)?.1.country;
-        if let Some(why) = subjects.iter().find_map(|it| state.bars_from_vault(partner, *it, now)) {
+        if let Some(why) = subjects.iter().find_map(|subject| state.bars_from_vault(partner, *subject, now)) {
             return Err(Rejection::Forbidden { why });
         }
         let listed = state.outside_copies().filter_map(|(number, copy)| match (copy.content, &copy.place) {
@@ -210,7 +212,7 @@ impl Change<'_> {
         let spec = resources::complete(self.state, &draft, Spec::Volume(volume))?;
         self.respec(key, spec);
         let is_flattened =
-            self.state.spec_of::<Volume>(id).is_some_and(|it| it.flattening != Flattening::Off);
+            self.state.spec_of::<Volume>(id).is_some_and(|volume| volume.flattening != Flattening::Off);
         match volume.image.filter(|_| is_flattened) {
             Some(id) => RetireImage { id }.apply(self),
             None => Ok(()),
@@ -242,8 +244,8 @@ impl Change<'_> {
     /// Removes a project, ignoring all protection, from a state in which nothing is placed.
     fn leave_out(&mut self, project: ProjectId) {
         let Some(name) = self.state.name_of(Subject::Project(project)).cloned() else { return };
-        let own = self.state.compute.images.values().filter(|it| it.project == project);
-        let images: Vec<ImageId> = own.map(|it| it.id).collect();
+        let own = self.state.compute.images.values().filter(|image| image.project == project);
+        let images: Vec<ImageId> = own.map(|image| image.id).collect();
         for id in &images {
             self.state.compute.images.get_mut(id).expect("it was listed above").settings.is_protected = false;
         }
@@ -284,8 +286,8 @@ impl State {
             );
             return Err(invalid("node", why));
         }
-        let before = self.residency.hosted_vaults.get(city).and_then(|it| self.nodes.get(&it.node));
-        if let Some(before) = before.filter(|it| it.id != hosted.node) {
+        let before = self.residency.hosted_vaults.get(city).and_then(|vault| self.nodes.get(&vault.node));
+        if let Some(before) = before.filter(|node| node.id != hosted.node) {
             return Err(invalid("node", format!("the vault is on {}, and cannot move", before.profile.name)));
         }
         match (EVERY_S_MIN..=KEEP_S_MAX).contains(&hosted.keep_s_max) {
@@ -307,11 +309,12 @@ impl State {
         let mut change = Change::new(&mut state, index, Actor::Local(node));
         left_out.iter().for_each(|project| change.leave_out(*project));
         let inconsistent = |why: String| invalid("backup", why);
-        if let Some(project) = left_out.iter().find(|it| state.tenancy.projects.contains_key(*it)) {
+        if let Some(project) = left_out.iter().find(|project| state.tenancy.projects.contains_key(*project)) {
             return Err(inconsistent(format!("project {project} cannot be left out")));
         }
         let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
-        let gone: Vec<Subject> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();
+        let gone: Vec<Subject> =
+            described.copied().filter(|subject| state.name_of(*subject).is_none()).collect();
         gone.into_iter().for_each(|subject| state.tenancy.forget(subject));
         let copies = state.residency.outside.iter().filter(|(_, copy)| {
             copy.project.as_ref().is_none_or(|(project, _)| state.tenancy.projects.contains_key(project))
@@ -321,20 +324,22 @@ impl State {
         state.residency.past_holdings.clear();
         state.residency.erasures.clear();
         state.residency.hosted_vaults.clear();
-        let vaults = state.residency.vaults.iter().map(|(partner, it)| {
+        let vaults = state.residency.vaults.iter().map(|(partner, vault)| {
             (
                 partner.clone(),
-                Vault { restore_request: None, last_backup: None, last_restore: None, ..it.clone() },
+                Vault { restore_request: None, last_backup: None, last_restore: None, ..vault.clone() },
             )
         });
         state.residency.vaults = vaults.collect();
         let repositories = state.backups.repositories.clone().into_iter();
         state.backups.repositories = repositories
-            .filter(|(key, _)| key.project.is_none_or(|it| state.tenancy.projects.contains_key(&it)))
+            .filter(|(key, _)| {
+                key.project.is_none_or(|project| state.tenancy.projects.contains_key(&project))
+            })
             .collect();
         let rules = state.tenancy.approvers.clone().into_iter();
         state.tenancy.approvers = rules
-            .filter(|(owner, _)| owner.is_none_or(|it| state.tenancy.projects.contains_key(&it)))
+            .filter(|(owner, _)| owner.is_none_or(|owner| state.tenancy.projects.contains_key(&owner)))
             .collect();
         state.tenancy.approvals.clear();
         state.events.clear();

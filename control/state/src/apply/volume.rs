@@ -93,7 +93,7 @@ impl Change<'_> {
         let Some(replica) = self.status(id, |status| status.replicas.remove(&node)) else { return };
         self.status(id, |status| status.refused.remove(&node));
         self.status(id, |status| {
-            status.snapshots.iter_mut().for_each(|it| it.holders.retain(|it| *it != node))
+            status.snapshots.iter_mut().for_each(|snapshot| snapshot.holders.retain(|holder| *holder != node))
         });
         self.evict(Unit::Replica(id), node, replica.epoch, takes);
         if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Replica(id))) {
@@ -106,7 +106,7 @@ impl Change<'_> {
     /// Registers a new volume, which has no replicas yet.
     pub(super) fn begin_volume(&mut self, id: ResourceId) {
         self.state.storage.volumes.insert(id, VolumeStatus::default());
-        self.fill_if_snapshot(id, self.state.spec_of::<Volume>(id).and_then(|it| it.image));
+        self.fill_if_snapshot(id, self.state.spec_of::<Volume>(id).and_then(|volume| volume.image));
         derived::settle_replicas(self.state, id);
     }
 
@@ -345,7 +345,9 @@ impl Change<'_> {
         storage: ReplicaStorage,
     ) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
-        let Some(replica) = status.replicas.get_mut(&node).filter(|it| it.epoch == epoch) else { return };
+        let Some(replica) = status.replicas.get_mut(&node).filter(|replica| replica.epoch == epoch) else {
+            return;
+        };
         let before = std::mem::replace(&mut replica.storage, storage);
         if (before.damaged_blocks > 0) != (storage.damaged_blocks > 0) {
             status.revision = self.index;
@@ -410,7 +412,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
     let may_be_on = |node: &NodeId| {
         let known = state.nodes.get(node);
-        known.is_some_and(|it| state.forbids(Holding::Unit(Unit::Head(id)), it, state.time).is_none())
+        known.is_some_and(|node| state.forbids(Holding::Unit(Unit::Head(id)), node, state.time).is_none())
     };
     if let Some(fill) = status.fill {
         return fill.node.filter(|node| is_up(node) && may_be_on(node));
@@ -438,7 +440,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
     // If a residency policy bars the head from every node with a current replica, the head runs on the node
     // of a new replica, and reads the current ones over the network.
-    let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
+    let others = status.replicas.iter().filter(|replica| state.level >= Level::THIRD && is_there(*replica));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
     has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()
 }

@@ -36,9 +36,10 @@ impl Change<'_> {
         let spec = state.spec_of::<Volume>(volume.id).expect("a volume that is reverted is known");
         resources::is_idle(state, volume.id, spec)?;
         let status = &state.storage.volumes[&volume.id];
-        let snapshot = status.snapshot(id).filter(|it| !state.snapshot_sources(status, it).is_empty());
+        let snapshot =
+            status.snapshot(id).filter(|snapshot| !state.snapshot_sources(status, snapshot).is_empty());
         let id = snapshot.ok_or_else(|| message::snapshot_unreachable(&volume.name).invalid("image"))?.id;
-        let is_checked = status.reverting.is_some_and(|it| it.is_checked);
+        let is_checked = status.reverting.is_some_and(|revert| revert.is_checked);
         self.set_revert(
             volume.id,
             Some(Revert { id, of: Some(volume.id), group: self.index, is_checked, is_blank: false }),
@@ -49,8 +50,8 @@ impl Change<'_> {
 
     /// Links the volumes' reverts: if one can no longer be cancelled, none can.
     pub(super) fn join_reverts(&mut self, volumes: &BTreeSet<ResourceId>) {
-        if volumes.iter().any(|it| self.state.revert_of(*it).is_none_or(|it| it.is_checked)) {
-            volumes.iter().for_each(|it| self.mark_checked(*it));
+        if volumes.iter().any(|volume| self.state.revert_of(*volume).is_none_or(|revert| revert.is_checked)) {
+            volumes.iter().for_each(|volume| self.mark_checked(*volume));
         }
     }
 
@@ -77,16 +78,16 @@ impl Change<'_> {
     /// file that new replicas could read from.
     pub(super) fn fill_if_snapshot(&mut self, volume: ResourceId, image: Option<ImageId>) {
         if let Some(image) =
-            image.filter(|id| self.state.compute.images.get(id).is_some_and(|it| it.is_in_replicas()))
+            image.filter(|id| self.state.compute.images.get(id).is_some_and(|image| image.is_in_replicas()))
         {
             self.write_image(volume, image);
         }
     }
 
     fn write_image(&mut self, volume: ResourceId, image: ImageId) {
-        let record = self.state.compute.images.get(&image).filter(|it| it.is_in_replicas());
-        let id = record.and_then(|it| self.state.snapshot_of(it)).map_or(image, |it| it.id);
-        let of = record.and_then(|it| it.source).map(|it| it.volume);
+        let record = self.state.compute.images.get(&image).filter(|image| image.is_in_replicas());
+        let id = record.and_then(|image| self.state.snapshot_of(image)).map_or(image, |snapshot| snapshot.id);
+        let of = record.and_then(|image| image.source).map(|source| source.volume);
         let status = self.revert_status(volume);
         status.restored_mib.get_or_insert(0);
         let is_blank = status.contents == Contents::Untouched;
@@ -118,7 +119,7 @@ impl Change<'_> {
             }
             SnapshotReport::RevertFailed { fault, .. } => {
                 for id in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {
-                    if self.state.revert_of(id).is_some_and(|it| it.group == revert.group) {
+                    if self.state.revert_of(id).is_some_and(|other| other.group == revert.group) {
                         self.set_revert(id, None, Some(fault));
                     }
                 }
@@ -136,7 +137,7 @@ impl Change<'_> {
     }
 
     pub(super) fn release_sources(&mut self, revert: Option<Revert>, former_image: Option<ImageId>) {
-        if let Some(volume) = revert.and_then(|it| it.of) {
+        if let Some(volume) = revert.and_then(|revert| revert.of) {
             self.settle_snapshots(volume);
         }
         if let Some(image) = former_image {

@@ -28,8 +28,8 @@ fn key_of(id: ResourceId) -> ResourceKey {
 
 impl State {
     pub fn has_export_snapshot(&self, volume: ResourceId, id: ImageId) -> bool {
-        let snapshot = self.storage.volumes.get(&volume).and_then(|it| it.snapshot(id));
-        snapshot.is_some_and(|it| matches!(it.owner, SnapshotOwner::Export(_)))
+        let snapshot = self.storage.volumes.get(&volume).and_then(|volume| volume.snapshot(id));
+        snapshot.is_some_and(|snapshot| matches!(snapshot.owner, SnapshotOwner::Export(_)))
     }
 
     /// The snapshots that an export's download operation owns, each with its volume.
@@ -38,8 +38,8 @@ impl State {
             .storage
             .volumes
             .iter()
-            .flat_map(|(id, status)| status.snapshots.iter().map(move |it| (*id, it)));
-        all.filter(|(_, it)| it.owner == SnapshotOwner::Export(download)).collect()
+            .flat_map(|(id, status)| status.snapshots.iter().map(move |snapshot| (*id, snapshot)));
+        all.filter(|(_, snapshot)| snapshot.owner == SnapshotOwner::Export(download)).collect()
     }
 
     fn snapshot_mut(&mut self, volume: ResourceId, id: ImageId) -> Option<&mut VolumeSnapshot> {
@@ -48,14 +48,15 @@ impl State {
             .get_mut(&volume)?
             .snapshots
             .iter_mut()
-            .find(|it| it.id == id || it.image() == Some(id))
+            .find(|snapshot| snapshot.id == id || snapshot.image() == Some(id))
     }
 
     pub(super) fn claim_snapshot(&mut self, image: ImageId, volume: ResourceId, id: ImageId) -> Verdict {
         let is_own = self.known_resource(key_of(volume))?.project == Some(self.known_image(image)?.project);
         let snapshot = self.snapshot_mut(volume, id);
-        let snapshot =
-            snapshot.filter(|it| is_own && it.owner == SnapshotOwner::Unclaimed && !it.holders.is_empty());
+        let snapshot = snapshot.filter(|snapshot| {
+            is_own && snapshot.owner == SnapshotOwner::Unclaimed && !snapshot.holders.is_empty()
+        });
         snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?.owner = SnapshotOwner::Image(image);
         let spec = *self.spec_of::<Volume>(volume).expect("the volume was found above");
         let vm = spec.vm.filter(|_| spec.is_root).and_then(|vm| self.compute.vms.get(&vm));
@@ -88,7 +89,7 @@ impl State {
     /// exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
         let (mut releases, mut exports) = (0, 0);
-        let is_surplus = |it: &&VolumeSnapshot| match it.owner {
+        let is_surplus = |snapshot: &&VolumeSnapshot| match snapshot.owner {
             SnapshotOwner::Unclaimed => false,
             SnapshotOwner::Export(download) if !self.operations.running.contains_key(&download) => true,
             SnapshotOwner::Export(_) => {
@@ -99,18 +100,18 @@ impl State {
                 if image.is_in_replicas() {
                     image.is_deleted && !self.needs_file(id)
                 } else {
-                    it.is_leaving || image.is_deleted || it.holders.is_empty()
+                    snapshot.is_leaving || image.is_deleted || snapshot.holders.is_empty()
                 }
             }),
             SnapshotOwner::Release { app, .. } => {
                 let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
-                releases += usize::from(it.is_taken);
+                releases += usize::from(snapshot.is_taken);
                 // Keep an old snapshot while an operation on the application runs, because that may be a rollback that needs it.
                 let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
-                is_old && self.operations.running.values().all(|it| it.work.subject() != app)
+                is_old && self.operations.running.values().all(|operation| operation.work.subject() != app)
             }
         };
-        snapshots.iter().rev().filter(is_surplus).map(|it| it.id).collect()
+        snapshots.iter().rev().filter(is_surplus).map(|snapshot| snapshot.id).collect()
     }
 }
 
@@ -125,11 +126,11 @@ impl Change<'_> {
         let at = self.now();
         let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
         let is_whole = status.fill.is_none() && status.reverting.is_none();
-        match (report, status.snapshots.iter().position(|it| it.id == id)) {
+        match (report, status.snapshots.iter().position(|snapshot| snapshot.id == id)) {
             (&SnapshotReport::Begin(owner), None) if is_whole && status.snapshots.len() < SNAPSHOTS_MAX => {
-                status
-                    .snapshots
-                    .retain(|it| it.is_taken || it.owner != owner || owner == SnapshotOwner::Unclaimed);
+                status.snapshots.retain(|snapshot| {
+                    snapshot.is_taken || snapshot.owner != owner || owner == SnapshotOwner::Unclaimed
+                });
                 let holders = BTreeSet::new();
                 status.snapshots.push(VolumeSnapshot {
                     id,
@@ -144,21 +145,21 @@ impl Change<'_> {
             (SnapshotReport::Taken { head, holders }, Some(index))
                 if is_whole && status.epoch == *head && !status.snapshots[index].is_taken =>
             {
-                let holders = holders.iter().copied().filter(|it| status.is_current(*it)).collect();
+                let holders = holders.iter().copied().filter(|holder| status.is_current(*holder)).collect();
                 let snapshot = &mut status.snapshots[index];
                 (snapshot.holders, snapshot.at) = (holders, at);
                 snapshot.is_taken = !snapshot.holders.is_empty();
             }
             (&SnapshotReport::Held { replica, is_held }, Some(index))
                 if status.snapshots[index].is_taken
-                    && status.replicas.get(&node).is_some_and(|it| it.epoch == replica) =>
+                    && status.replicas.get(&node).is_some_and(|current| current.epoch == replica) =>
             {
                 let holders = &mut status.snapshots[index].holders;
                 holders.remove(&node);
                 holders.extend(is_held.then_some(node));
             }
-            (SnapshotReport::Discard, Some(_)) if status.reverting.is_none_or(|it| it.id != id) => {
-                status.snapshots.retain(|it| it.id != id || it.image().is_some());
+            (SnapshotReport::Discard, Some(_)) if status.reverting.is_none_or(|revert| revert.id != id) => {
+                status.snapshots.retain(|snapshot| snapshot.id != id || snapshot.image().is_some());
             }
             (&SnapshotReport::Sized { saved_mib }, Some(index)) => {
                 status.snapshots[index].saved_mib = saved_mib
@@ -168,8 +169,8 @@ impl Change<'_> {
                 | SnapshotReport::RevertChecked { head }
                 | SnapshotReport::RevertFailed { head, .. },
                 _,
-            ) if status.reverting.is_some_and(|it| it.id == id)
-                && status.head.is_some_and(|it| (it.node, it.epoch) == (node, *head)) =>
+            ) if status.reverting.is_some_and(|revert| revert.id == id)
+                && status.head.is_some_and(|current| (current.node, current.epoch) == (node, *head)) =>
             {
                 self.revert_seen(volume, report);
             }
@@ -179,8 +180,12 @@ impl Change<'_> {
     }
 
     pub(super) fn keep_snapshot(&mut self, download: &Operation, id: ImageId) {
-        let own = self.state.resources_of(Kind::Volume).filter(|it| it.project == download.work.project());
-        let volumes: Vec<_> = own.map(|it| it.id).filter(|it| self.state.has_snapshot(*it, id)).collect();
+        let own = self
+            .state
+            .resources_of(Kind::Volume)
+            .filter(|resource| resource.project == download.work.project());
+        let volumes: Vec<_> =
+            own.map(|resource| resource.id).filter(|volume| self.state.has_snapshot(*volume, id)).collect();
         for volume in volumes {
             if let Some(it) = self.state.snapshot_mut(volume, id)
                 && it.is_taken
@@ -206,9 +211,10 @@ impl Change<'_> {
         surplus.retain(|id| !self.state.is_revert_source(volume, *id));
         if !surplus.is_empty() {
             let status = self.state.storage.volumes.get_mut(&volume).expect("the volume was found above");
-            status.snapshots.retain(|it| !surplus.contains(&it.id));
+            status.snapshots.retain(|snapshot| !surplus.contains(&snapshot.id));
         }
-        let is_purged = self.state.resources.get(&key_of(volume)).is_some_and(|it| it.is_purged());
+        let is_purged =
+            self.state.resources.get(&key_of(volume)).is_some_and(|resource| resource.is_purged());
         if is_purged && self.state.dependent_image(volume).is_none() {
             self.drop_resource(key_of(volume));
         }
@@ -223,8 +229,9 @@ impl Change<'_> {
 
     /// Deletes the snapshots of a rebuilt city. No backup has their data.
     pub(super) fn lose_snapshots(&mut self) {
-        let is_lost = |it: &&Image| it.is_in_replicas() && !it.is_deleted;
-        for id in self.state.compute.images.values().filter(is_lost).map(|it| it.id).collect::<Vec<_>>() {
+        let is_lost = |image: &&Image| image.is_in_replicas() && !image.is_deleted;
+        for id in self.state.compute.images.values().filter(is_lost).map(|image| image.id).collect::<Vec<_>>()
+        {
             self.state
                 .compute
                 .images
@@ -235,8 +242,9 @@ impl Change<'_> {
             RetireImage { id }.apply(self).expect("the image is not protected");
         }
         // Release the deleted images that were retained only as base images of the lost replicas.
-        let deleted = self.state.compute.images.values().filter(|it| it.is_deleted && !it.is_archive);
-        for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
+        let deleted =
+            self.state.compute.images.values().filter(|image| image.is_deleted && !image.is_archive);
+        for id in deleted.map(|image| image.id).collect::<Vec<_>>() {
             self.release_image(id);
         }
         for volume in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {

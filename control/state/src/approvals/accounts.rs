@@ -116,17 +116,21 @@ impl State {
 
     /// The approvals needed to take over an account: one for each two-person rule under which the account has privileges.
     fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
-        let named =
-            self.tenancy.approvers.iter().filter(|(_, it)| it.contains(&user.id)).map(|(rule, _)| *rule);
+        let named = self
+            .tenancy
+            .approvers
+            .iter()
+            .filter(|(_, approvers)| approvers.contains(&user.id))
+            .map(|(rule, _)| *rule);
         let granted = user.grants.keys().filter_map(|project| Some(self.two_person_rule(Some(*project))?.0));
         let requests = self
             .tenancy
             .approvals
             .values()
-            .filter(|it| it.requester == Some(user.id) && self.time < it.expires_at);
+            .filter(|approval| approval.requester == Some(user.id) && self.time < approval.expires_at);
         let city = user.city_roles.contains(&CityRole::Admin).then_some(None);
         let rules: BTreeSet<_> =
-            named.chain(granted).chain(requests.map(|it| it.need.rule)).chain(city).collect();
+            named.chain(granted).chain(requests.map(|approval| approval.need.rule)).chain(city).collect();
         let subject = Subject::User(user.id);
         let what = format!("{what} {}", self.title(subject));
         rules.into_iter().filter_map(|rule| self.need(rule, Guarded::Grant, subject, what.clone())).collect()

@@ -35,13 +35,16 @@ impl State {
             }
             TargetChange::Forget { project, objects } => {
                 let saved: Vec<_> =
-                    self.backup_histories(*project).iter().flat_map(|it| it.objects()).collect();
-                let named =
-                    objects.iter().filter_map(|subject| saved.iter().find(|it| it.subject == *subject));
-                let messages =
-                    named.map(|it| message::forget_backups(it.kind.word(), &it.name, it.subject.id(), name));
-                let project = Some(*project)
-                    .filter(|it| self.tenancy.projects.contains_key(it) || self.is_only_in_backups(*it));
+                    self.backup_histories(*project).iter().flat_map(|history| history.objects()).collect();
+                let named = objects
+                    .iter()
+                    .filter_map(|subject| saved.iter().find(|object| object.subject == *subject));
+                let messages = named.map(|object| {
+                    message::forget_backups(object.kind.word(), &object.name, object.subject.id(), name)
+                });
+                let project = Some(*project).filter(|project| {
+                    self.tenancy.projects.contains_key(project) || self.is_only_in_backups(*project)
+                });
                 return Vec::from_iter(self.coded_need(
                     project,
                     Guarded::DeleteBackups,
@@ -63,8 +66,8 @@ impl State {
     /// ignores the result of testing the location, because that test runs after the approval.
     fn changed_target(&self, name: &Name, setup: &TargetSetup) -> Option<(Guarded, Vec<Message>)> {
         let (location, after) = (&setup.access.location, &setup.settings);
-        let known = self.backups.targets.get(name).filter(|it| it.access.location == *location);
-        let action = match known.map(|it| &it.settings) {
+        let known = self.backups.targets.get(name).filter(|target| target.access.location == *location);
+        let action = match known.map(|target| &target.settings) {
             Some(before) if after.accepts_old_key && !before.accepts_old_key => Guarded::LoosenPolicy,
             Some(before) if before.country == after.country && after.classes.is_subset(&before.classes) => {
                 let is_weaker = after.classes != before.classes

@@ -68,7 +68,9 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             }
             Some(Command::ControlVm(control))
         }
-        Command::Report(batch) if batch.reports.iter().any(|it| matches!(it, Report::Firmware { .. })) => {
+        Command::Report(batch)
+            if batch.reports.iter().any(|report| matches!(report, Report::Firmware { .. })) =>
+        {
             let mut batch = batch.clone();
             for report in &mut batch.reports {
                 if let Report::Firmware { store, .. } = report {
@@ -233,9 +235,9 @@ impl Digester {
         for command in [&mut program.build_command, &mut program.release_command, &mut program.command] {
             self.optional(command);
         }
-        for it in program.services.values_mut() {
-            let commands = it.entrypoint.iter_mut().chain(&mut it.command).flatten();
-            commands.chain(&mut it.check.test).for_each(|argument| self.text(argument));
+        for service in program.services.values_mut() {
+            let commands = service.entrypoint.iter_mut().chain(&mut service.command).flatten();
+            commands.chain(&mut service.check.test).for_each(|argument| self.text(argument));
         }
         program.php_settings.values_mut().for_each(|value| self.text(value));
         let directories = program.serving.iter_mut().flat_map(|serving| serving.php_directories.values_mut());

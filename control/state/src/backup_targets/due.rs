@@ -65,10 +65,11 @@ impl Plan<'_> {
     fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
         let Self { state, target, repository, has_worker, now } = *self;
         let (item, turn, every_ms) = (backup.item.subject, target.turn(now), target.settings.every_ms());
-        let status = repository.and_then(|it| it.objects.get(&item)).cloned().unwrap_or_default();
+        let status =
+            repository.and_then(|repository| repository.objects.get(&item)).cloned().unwrap_or_default();
         let created_at = state.creation_time(item);
         let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
-        let mut births = backup.objects().map(|it| state.creation_time(it.subject));
+        let mut births = backup.objects().map(|object| state.creation_time(object.subject));
         let has_new_object = births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
             && !state.is_untouched(item);
         let is_pending = has_missed(turn)
@@ -76,11 +77,11 @@ impl Plan<'_> {
                 Some(failure) => failure.may_retry(now),
                 None => has_new_object || status.saved_index < follows || self.lacks_image(backup),
             };
-        let damaged_at = repository.and_then(|it| it.status.damage.as_ref()).map(|it| it.0);
+        let damaged_at = repository.and_then(|repository| repository.status.damage.as_ref()).map(|it| it.0);
         let rereads = status.saved_at.is_some()
             && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
-        let mut needed = backup.parts.iter().flat_map(|it| &it.uses).chain([&item]);
-        let is_ready = !needed.any(|it| self.awaits_first_full(*it));
+        let mut needed = backup.parts.iter().flat_map(|part| &part.uses).chain([&item]);
+        let is_ready = !needed.any(|needed| self.awaits_first_full(*needed));
         let waits_since = status.saved_at.unwrap_or(created_at.max(target.added_at));
         ItemStanding {
             item,
@@ -99,15 +100,18 @@ impl Plan<'_> {
         if backup.item.kind != SavedKind::Project {
             return false;
         }
-        let entries = self.repository.into_iter().flat_map(|it| it.catalog.values());
-        let saved: Vec<_> = entries.map(|it| &it.backup.images).filter(|it| !it.is_empty()).collect();
-        backup.images.iter().any(|digest| !saved.iter().any(|it| it.contains(digest)))
+        let entries = self.repository.into_iter().flat_map(|repository| repository.catalog.values());
+        let saved: Vec<_> =
+            entries.map(|entry| &entry.backup.images).filter(|digests| !digests.is_empty()).collect();
+        backup.images.iter().any(|digest| !saved.iter().any(|digests| digests.contains(digest)))
     }
 
     fn awaits_first_full(&self, subject: Subject) -> bool {
         let Subject::Resource(key) = subject else { return false };
         let status = self.state.storage.databases.get(&key.id);
-        status.is_some_and(|it| it.backup.full_at.0 == 0 && self.now.since_ms(it.since) < FIRST_FULL_MS)
+        status.is_some_and(|status| {
+            status.backup.full_at.0 == 0 && self.now.since_ms(status.since) < FIRST_FULL_MS
+        })
     }
 
     /// The backup status of a project's items. An item waits only for items before it in the list, so there
@@ -120,7 +124,7 @@ impl Plan<'_> {
             // retry may fail again, so in that case they become due only once it succeeds.
             let is_imminent = standing.ticket.is_some() && standing.status.failure.is_none();
             let index = if is_imminent { u64::MAX } else { standing.status.saved_index };
-            for follower in backup.parts.iter().flat_map(|it| &it.uses).chain([&project]) {
+            for follower in backup.parts.iter().flat_map(|part| &part.uses).chain([&project]) {
                 let known = follows.entry(*follower).or_default();
                 *known = index.max(*known);
             }
@@ -134,21 +138,24 @@ impl Plan<'_> {
     fn of_city(&self, name: &Name, others: &[ItemStanding]) -> Option<ItemStanding> {
         // A new recovery code opens nothing in the target until the state is in its directory, so that backup waits for no other.
         let directory = self.state.sending_directory(name);
-        let has_new_key =
-            directory.is_some() && self.repository.is_none_or(|it| !it.has_backups_in(directory));
+        let has_new_key = directory.is_some()
+            && self.repository.is_none_or(|repository| !repository.has_backups_in(directory));
         let due_from = if has_new_key { u64::MAX } else { self.target.state_due_from };
 
-        let follows = others.iter().map(|it| it.status.saved_index).fold(due_from, u64::max);
+        let follows = others.iter().map(|other| other.status.saved_index).fold(due_from, u64::max);
         let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
         let turn = self.target.turn(self.now);
-        let pending = others.iter().filter(|it| it.is_pending && it.has_worker).map(|it| &it.status);
-        let awaited = pending.filter(|it| it.turn < turn || it.failure.is_none());
-        if let Some(completed) = awaited.map(|it| if it.turn < turn { it.turn } else { Timestamp(0) }).min() {
+        let pending =
+            others.iter().filter(|other| other.is_pending && other.has_worker).map(|other| &other.status);
+        let awaited = pending.filter(|status| status.turn < turn || status.failure.is_none());
+        if let Some(completed) =
+            awaited.map(|status| if status.turn < turn { status.turn } else { Timestamp(0) }).min()
+        {
             let SavedStatus { turn: own, saved_at, failure, .. } = &city.status;
             let due_at =
                 saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
             let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
-                && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
+                && failure.as_ref().is_none_or(|failure| failure.may_retry(self.now));
 
             city.ticket = if *own < completed || is_late || has_new_key {
                 city.ticket.map(|ticket| BackupTicket { turn: completed, ..ticket })
@@ -171,19 +178,21 @@ impl Repository {
 impl State {
     /// Whether damage was reported in the repository, and no repair has read all of its data since.
     pub fn has_new_damage(&self, key: &RepositoryKey) -> bool {
-        self.backups.repositories.get(key).is_some_and(|it| it.has_new_damage())
+        self.backups.repositories.get(key).is_some_and(|repository| repository.has_new_damage())
     }
 
     /// Whether a repository's deleted files have to be undeleted.
     pub fn awaits_revival(&self, key: &RepositoryKey) -> bool {
-        self.backups.repositories.get(key).is_some_and(|it| it.status.awaits_revival)
+        self.backups.repositories.get(key).is_some_and(|repository| repository.status.awaits_revival)
             && self.backup_hold(&key.target).is_none()
     }
 
     /// Whether a backup run's result still depends on maintenance that is due: listing the repository's
     /// snapshots, or repairing its damage.
     pub fn awaits_maintenance(&self, key: &RepositoryKey, now: Timestamp) -> bool {
-        let Some(repository) = self.backup_plan(key, now).and_then(|it| it.repository) else { return false };
+        let Some(repository) = self.backup_plan(key, now).and_then(|plan| plan.repository) else {
+            return false;
+        };
         let due = self.backup_tasks_due(key, now);
         due.contains(&RepositoryTask::Index)
             || (repository.status.damage.is_some() && due.contains(&RepositoryTask::Check))
@@ -219,16 +228,21 @@ impl State {
         let standings = match key.project {
             Some(_) => self.project_standings(key, now),
             None => Vec::from_iter(
-                self.backup_standings(&key.target, now).pop().filter(|it| it.item == Subject::City),
+                self.backup_standings(&key.target, now)
+                    .pop()
+                    .filter(|standing| standing.item == Subject::City),
             ),
         };
-        standings.iter().filter_map(|it| Some(DueItem { item: it.item, ticket: it.ticket? })).collect()
+        standings
+            .iter()
+            .filter_map(|standing| Some(DueItem { item: standing.item, ticket: standing.ticket? }))
+            .collect()
     }
 
     /// Whether a node has claimed a repository, and may still send to it.
     pub fn may_send_backups(&self, key: &RepositoryKey, node: NodeId, now: Timestamp) -> bool {
-        let repository = self.backup_plan(key, now).and_then(|it| it.repository);
-        repository.is_some_and(|it| it.status.worker == Some(node))
+        let repository = self.backup_plan(key, now).and_then(|plan| plan.repository);
+        repository.is_some_and(|repository| repository.status.worker == Some(node))
             && self.backup_worker(key, now) == Some(node)
     }
 
@@ -237,15 +251,16 @@ impl State {
     pub fn log_shipments(&self, key: &RepositoryKey, now: Timestamp) -> Vec<(ResourceId, Timestamp)> {
         let Some(history) = self.backup_history(key) else { return Vec::new() };
         let saved = self.project_standings(key, now).into_iter();
-        let saved = saved.filter(|it| it.status.saved_at.is_some() && it.status.failure.is_none());
+        let saved =
+            saved.filter(|standing| standing.status.saved_at.is_some() && standing.status.failure.is_none());
         let shipment = |item: Subject| {
             let Subject::Resource(database) = item else { return None };
             let entries = history.entries(item);
-            let last = &entries.iter().rfind(|it| it.backup.at <= now)?.backup;
-            let count = entries.iter().filter(|it| it.backup.earliest() == last.earliest()).count();
+            let last = &entries.iter().rfind(|entry| entry.backup.at <= now)?.backup;
+            let count = entries.iter().filter(|entry| entry.backup.earliest() == last.earliest()).count();
             (last.item.kind == SavedKind::Database && count < SHIPMENTS_MAX).then_some((database.id, last.at))
         };
-        saved.filter_map(|it| shipment(it.item)).collect()
+        saved.filter_map(|standing| shipment(standing.item)).collect()
     }
 
     /// The maintenance that a repository's worker has to do, in this order.
@@ -271,7 +286,7 @@ impl State {
         if self.is_obsolete(key, repository, now) {
             let is_unlocked = is_writable && status.locked_until.is_none_or(|until| until <= now);
             let task = Some(RepositoryTask::Remove);
-            return Vec::from_iter(task.filter(|it| is_unlocked && is_due(*it, HOUR_MS)));
+            return Vec::from_iter(task.filter(|task| is_unlocked && is_due(*task, HOUR_MS)));
         }
         let has_backups = is_writable && !repository.catalog.is_empty();
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
@@ -304,8 +319,10 @@ impl State {
     /// Whether the repository is no longer needed: its project is erased, or gets no more backups and has none left.
     fn is_obsolete(&self, key: &RepositoryKey, repository: &Repository, now: Timestamp) -> bool {
         let Some(project) = key.project else { return false };
-        let has_ended =
-            repository.objects.get(&key.owner()).is_some_and(|it| it.deleted_at.is_some() || it.is_forgotten);
+        let has_ended = repository
+            .objects
+            .get(&key.owner())
+            .is_some_and(|status| status.deleted_at.is_some() || status.is_forgotten);
         let is_empty = repository.catalog.is_empty() && repository.expired.is_empty();
         self.residency.erasures.contains_key(&project)
             || repository.status.locked_until.is_some()

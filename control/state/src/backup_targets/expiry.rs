@@ -27,19 +27,25 @@ fn retained<'a>(
     now: Timestamp,
 ) -> Vec<&'a CatalogEntry> {
     let (mut chains, mut own) = (BTreeSet::new(), Vec::new());
-    for entry in history.entries(item).iter().rev().copied().filter(|it| it.backup.item.subject == item) {
+    for entry in history.entries(item).iter().rev().copied().filter(|entry| entry.backup.item.subject == item)
+    {
         if entry
             .backup
             .chain
             .as_ref()
-            .is_none_or(|it| chains.insert((entry.backup.city, it.started_at, it.from)))
+            .is_none_or(|chain| chains.insert((entry.backup.city, chain.started_at, chain.from)))
         {
             own.push(entry);
         }
     }
     own.reverse();
-    let ranges: Vec<_> = own.iter().map(|it| (it.backup.earliest(), it.backup.at)).collect();
-    settings.retention.retained(&ranges, settings.every_ms(), now).into_iter().map(|it| own[it]).collect()
+    let ranges: Vec<_> = own.iter().map(|entry| (entry.backup.earliest(), entry.backup.at)).collect();
+    settings
+        .retention
+        .retained(&ranges, settings.every_ms(), now)
+        .into_iter()
+        .map(|index| own[index])
+        .collect()
 }
 
 /// The broken snapshots that are now given up. They are kept for a while first, so that an administrator can
@@ -48,12 +54,12 @@ fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
     let repository = history.repository;
     let is_replaced = |entry: &CatalogEntry| {
         let item = entry.backup.item.subject;
-        repository.objects.get(&item).is_some_and(|it| it.deleted_at.is_some())
-            || history.intact(item).last().is_some_and(|it| it.backup.at >= entry.backup.at)
+        repository.objects.get(&item).is_some_and(|object| object.deleted_at.is_some())
+            || history.intact(item).last().is_some_and(|newest| newest.backup.at >= entry.backup.at)
     };
     let old = repository.status.broken.iter().filter(|it| now.since_ms(*it.1) >= WEEK_MS).map(|it| *it.0);
     old.filter(|id| {
-        !repository.expired.contains(id) && repository.catalog.get(id).is_none_or(|it| is_replaced(it))
+        !repository.expired.contains(id) && repository.catalog.get(id).is_none_or(|entry| is_replaced(entry))
     })
     .collect()
 }
@@ -61,9 +67,11 @@ fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
 impl State {
     /// Whether a repository is intact, its catalog is complete, and nothing holds deletions back.
     pub fn may_expire(&self, key: &RepositoryKey) -> bool {
-        let status = self.backups.repositories.get(key).map(|it| &it.status);
-        status.is_some_and(|it| {
-            it.damage.is_none() && !it.awaits_revival && it.done_at.contains_key(&RepositoryTask::Index)
+        let status = self.backups.repositories.get(key).map(|repository| &repository.status);
+        status.is_some_and(|status| {
+            status.damage.is_none()
+                && !status.awaits_revival
+                && status.done_at.contains_key(&RepositoryTask::Index)
         }) && self.deletion_hold(&key.target).is_none()
     }
 
@@ -78,49 +86,57 @@ impl State {
         let settings = &target.settings;
         let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
         let horizon =
-            city.and_then(|it| Some(retained(&it, Subject::City, settings, now).first()?.backup.at));
+            city.and_then(|city| Some(retained(&city, Subject::City, settings, now).first()?.backup.at));
         let is_past = |at: Timestamp| Some(at) < horizon && now.since_ms(at) > settings.retention.span_ms();
         let has_ended = |subject: Subject| {
-            let deleted_at = history.repository.objects.get(&subject).and_then(|it| it.deleted_at);
+            let deleted_at = history.repository.objects.get(&subject).and_then(|object| object.deleted_at);
             deleted_at.is_some_and(is_past) && self.saved_object(subject).is_none()
         };
         let mut kept: Vec<&CatalogEntry> = Vec::new();
-        for subject in history.objects().into_iter().map(|it| it.subject).filter(|it| !has_ended(*it)) {
+        for subject in
+            history.objects().into_iter().map(|object| object.subject).filter(|subject| !has_ended(*subject))
+        {
             let mut own = retained(&history, subject, settings, now);
             let last = history.entries(subject).last().copied();
             // A volume that was attached to a VM is saved in that VM's backups. No newer backups of its own
             // displace the old ones, so expire those by age.
-            if last.is_some_and(|it| it.backup.item.subject != subject) {
-                own.retain(|it| !is_past(it.backup.at));
+            if last.is_some_and(|entry| entry.backup.item.subject != subject) {
+                own.retain(|entry| !is_past(entry.backup.at));
             }
             for entry in own.into_iter().chain(last) {
                 let points = entry
                     .backup
                     .objects()
-                    .filter_map(|it| history.point_in(entry, it.subject, entry.backup.at));
-                kept.extend(points.flat_map(|it| it.entries()));
+                    .filter_map(|object| history.point_in(entry, object.subject, entry.backup.at));
+                kept.extend(points.flat_map(|point| point.entries()));
             }
-            kept.extend(history.point(subject, None).into_iter().flat_map(|it| it.entries()));
+            kept.extend(history.point(subject, None).into_iter().flat_map(|entry| entry.entries()));
         }
         let with_images = history.intact(key.owner());
         for image in self.images_to_back_up(key.project) {
             kept.extend(
-                with_images.iter().copied().rfind(|it| it.backup.images.contains(&image.content.digest)),
+                with_images
+                    .iter()
+                    .copied()
+                    .rfind(|entry| entry.backup.images.contains(&image.content.digest)),
             );
         }
-        let kept: BTreeSet<Digest> = kept.into_iter().map(|it| it.snapshot).collect();
+        let kept: BTreeSet<Digest> = kept.into_iter().map(|entry| entry.snapshot).collect();
         // Never expire backups that the original city wrote after this city was rebuilt from it. That city is
         // evidently still running, and expires them itself.
         let own = history.repository.catalog.values().filter(|entry| {
-            self.backups.lineage.ancestor(entry.backup.city).is_none_or(|it| entry.backup.at <= it.rebuilt_at)
+            self.backups
+                .lineage
+                .ancestor(entry.backup.city)
+                .is_none_or(|ancestor| entry.backup.at <= ancestor.rebuilt_at)
         });
-        own.map(|it| it.snapshot).filter(|it| !kept.contains(it)).collect()
+        own.map(|entry| entry.snapshot).filter(|snapshot| !kept.contains(snapshot)).collect()
     }
 
     /// The expired snapshots that the worker has to remove from the repository now.
     pub fn snapshots_to_forget(&self, key: &RepositoryKey) -> Vec<Digest> {
         let repository =
             self.backups.repositories.get(key).filter(|_| self.deletion_hold(&key.target).is_none());
-        repository.map(|it| it.expired.iter().copied().collect()).unwrap_or_default()
+        repository.map(|repository| repository.expired.iter().copied().collect()).unwrap_or_default()
     }
 }

@@ -20,7 +20,7 @@ impl State {
         let scope = NameScope::Resources(kind, Some(project));
         let names = self.derived.names.range((scope, Name::new("0").expect("`0` is the least name"))..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
-            Subject::Resource(key) => self.resources.get(key).map(|it| &**it),
+            Subject::Resource(key) => self.resources.get(key).map(|resource| &**resource),
             _ => None,
         })
     }
@@ -32,17 +32,19 @@ impl State {
             Subject::City => SavedKind::City,
             Subject::Project(_) => SavedKind::Project,
             Subject::Vm(id) if !self.compute.vms.get(&id)?.is_deleting() => SavedKind::Vm,
-            Subject::Resource(key) => match &self.resources.get(&key).filter(|it| !it.is_trashed())?.spec {
-                Spec::Volume(volume) if volume.share.is_some() => SavedKind::Share,
-                Spec::Volume(_) => SavedKind::Volume,
-                Spec::Database(_) => SavedKind::Database,
-                Spec::App(_) => {
-                    uses = self.stores_of(subject);
-                    uses.retain(|it| Some(*it) != self.backup_item_of(subject));
-                    SavedKind::App
+            Subject::Resource(key) => {
+                match &self.resources.get(&key).filter(|resource| !resource.is_trashed())?.spec {
+                    Spec::Volume(volume) if volume.share.is_some() => SavedKind::Share,
+                    Spec::Volume(_) => SavedKind::Volume,
+                    Spec::Database(_) => SavedKind::Database,
+                    Spec::App(_) => {
+                        uses = self.stores_of(subject);
+                        uses.retain(|used| Some(*used) != self.backup_item_of(subject));
+                        SavedKind::App
+                    }
+                    _ => return None,
                 }
-                _ => return None,
-            },
+            }
             _ => return None,
         };
         Some(SavedObject { subject, kind, name: self.name_of(subject)?.clone(), uses })
@@ -53,7 +55,9 @@ impl State {
         match subject {
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                 let share = self.spec_of::<App>(id)?.template.shares().next();
-                share.map(|it| resource(Kind::Volume, it)).or(self.project_of(subject).map(Subject::Project))
+                share
+                    .map(|share| resource(Kind::Volume, share))
+                    .or(self.project_of(subject).map(Subject::Project))
             }
             Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => {
                 Some(self.spec_of::<Volume>(id)?.vm.map_or(subject, Subject::Vm))
@@ -66,12 +70,15 @@ impl State {
     pub(crate) fn stores_of(&self, subject: Subject) -> Vec<Subject> {
         let mut stores = Vec::new();
         match subject {
-            Subject::Vm(id) => stores.extend(self.volumes_of(id).map(|(it, _)| Subject::Resource(it.key()))),
+            Subject::Vm(id) => {
+                stores.extend(self.volumes_of(id).map(|(resource, _)| Subject::Resource(resource.key())))
+            }
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                 if let Some(App { template, .. }) = self.spec_of::<App>(id) {
-                    stores.extend(template.shares().map(|it| resource(Kind::Volume, it)));
-                    stores
-                        .extend(template.databases.values().map(|it| resource(Kind::Database, it.database)));
+                    stores.extend(template.shares().map(|share| resource(Kind::Volume, share)));
+                    stores.extend(
+                        template.databases.values().map(|binding| resource(Kind::Database, binding.database)),
+                    );
                 }
             }
             Subject::Resource(_) => stores.push(subject),
@@ -84,74 +91,90 @@ impl State {
 
     /// Describes a backup of an item at time `at`. The node that makes the backup fills in the sizes, `consistency` and `chain`.
     pub fn describe_backup(&self, item: Subject, at: Timestamp) -> Option<BackupDescription> {
-        let project = self.project_of(item).and_then(|it| self.tenancy.projects.get(&it));
-        let apps = project.into_iter().flat_map(|it| self.resources_in(it.id, Kind::App));
-        let parts = apps.map(|it| Subject::Resource(it.key())).chain(self.stores_of(item));
-        let parts = parts.filter(|it| *it != item && self.backup_item_of(*it) == Some(item));
+        let project = self.project_of(item).and_then(|project| self.tenancy.projects.get(&project));
+        let apps = project.into_iter().flat_map(|project| self.resources_in(project.id, Kind::App));
+        let parts = apps.map(|app| Subject::Resource(app.key())).chain(self.stores_of(item));
+        let parts = parts.filter(|part| *part != item && self.backup_item_of(*part) == Some(item));
         let has_images = matches!(item, Subject::Project(_) | Subject::City);
-        let images =
-            has_images.then(|| self.images_to_back_up(project.map(|it| it.id))).into_iter().flatten();
+        let images = has_images
+            .then(|| self.images_to_back_up(project.map(|project| project.id)))
+            .into_iter()
+            .flatten();
         Some(BackupDescription {
             city: self.city.as_ref()?.id,
-            project: project.map(|it| (it.id, it.name.clone())),
+            project: project.map(|project| (project.id, project.name.clone())),
             item: self.saved_object(item)?,
             parts: parts
-                .filter(|it| !self.is_unfinished(*it))
-                .filter_map(|it| self.saved_object(it))
+                .filter(|part| !self.is_unfinished(*part))
+                .filter_map(|part| self.saved_object(part))
                 .collect(),
             at,
             chain: None,
             size_bytes: 0,
             data_bytes: 0,
             consistency: None,
-            images: images.filter(|it| !it.is_lost()).map(|it| it.content.digest).collect(),
+            images: images.filter(|image| !image.is_lost()).map(|image| image.content.digest).collect(),
         })
     }
 
     /// A project's applications, VMs, databases, shares, and volumes without a VM.
     pub fn backup_services(&self, project: ProjectId) -> Vec<SavedObject> {
         let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
+        let resources = kinds
+            .flat_map(|kind| self.resources_in(project, kind))
+            .map(|resource| Subject::Resource(resource.key()));
         let resources =
-            kinds.flat_map(|kind| self.resources_in(project, kind)).map(|it| Subject::Resource(it.key()));
-        let resources = resources.filter(|it| !matches!(self.backup_item_of(*it), Some(Subject::Vm(_))));
-        let all = resources.chain(self.vms_of(project).map(|it| Subject::Vm(it.id)));
-        all.filter(|it| !self.is_unfinished(*it)).filter_map(|it| self.saved_object(it)).collect()
+            resources.filter(|subject| !matches!(self.backup_item_of(*subject), Some(Subject::Vm(_))));
+        let all = resources.chain(self.vms_of(project).map(|vm| Subject::Vm(vm.id)));
+        all.filter(|subject| !self.is_unfinished(*subject))
+            .filter_map(|subject| self.saved_object(subject))
+            .collect()
     }
 
     /// The items that can be saved, in the order of a run: applications' files, other shares, databases, VMs, volumes, the project.
     pub(super) fn backup_items(&self, project: ProjectId) -> Vec<BackupDescription> {
-        let services = self.backup_services(project).into_iter().filter(|it| it.kind != SavedKind::App);
-        let stored = services.map(|it| it.subject).filter(|it| {
-            let stores = self.stores_of(*it);
-            stores.iter().any(|it| self.is_placed(*it)) && !stores.iter().any(|it| self.awaits_restore(*it))
+        let services =
+            self.backup_services(project).into_iter().filter(|service| service.kind != SavedKind::App);
+        let stored = services.map(|service| service.subject).filter(|subject| {
+            let stores = self.stores_of(*subject);
+            stores.iter().any(|store| self.is_placed(*store))
+                && !stores.iter().any(|store| self.awaits_restore(*store))
         });
-        let own = Some(Subject::Project(project)).filter(|it| !self.is_unfinished(*it));
+        let own = Some(Subject::Project(project)).filter(|subject| !self.is_unfinished(*subject));
         let mut items: Vec<_> =
-            stored.chain(own).filter_map(|it| self.describe_backup(it, self.time)).collect();
-        items.sort_by_key(|it| (it.item.kind, it.parts.is_empty()));
+            stored.chain(own).filter_map(|subject| self.describe_backup(subject, self.time)).collect();
+        items.sort_by_key(|backup| (backup.item.kind, backup.parts.is_empty()));
         items
     }
 
     /// The items and images that a run skips, because their data is lost or is being restored.
     pub fn skipped_by_backups(&self, target: &Name, now: Timestamp) -> Vec<Subject> {
         let mut skipped = Vec::new();
-        for key in self.repositories_of(target).iter().filter(|it| self.bars_from_target(it, now).is_none()) {
-            let services = key.project.into_iter().flat_map(|it| self.backup_services(it));
-            let items = services.filter(|it| it.kind != SavedKind::App).map(|it| it.subject);
-            skipped.extend(items.filter(|it| self.stores_of(*it).iter().any(|it| self.awaits_restore(*it))));
-            skipped.extend(self.lost_images(key.project).map(|it| Subject::Image(it.id)));
+        for key in self
+            .repositories_of(target)
+            .iter()
+            .filter(|repository| self.bars_from_target(repository, now).is_none())
+        {
+            let services = key.project.into_iter().flat_map(|project| self.backup_services(project));
+            let items =
+                services.filter(|service| service.kind != SavedKind::App).map(|service| service.subject);
+            skipped.extend(
+                items.filter(|item| self.stores_of(*item).iter().any(|store| self.awaits_restore(*store))),
+            );
+            skipped.extend(self.lost_images(key.project).map(|image| Subject::Image(image.id)));
         }
         skipped
     }
 
     /// Whether the operation that created the object, such as a restore or a push, is still running.
     fn is_unfinished(&self, subject: Subject) -> bool {
-        self.operations.running.values().any(|it| it.created.contains(&subject))
+        self.operations.running.values().any(|operation| operation.created.contains(&subject))
     }
 
     fn is_placed(&self, store: Subject) -> bool {
         let Subject::Resource(ResourceKey { id, .. }) = store else { return false };
-        self.is_written(id) || self.storage.databases.get(&id).is_some_and(|it| !it.members.is_empty())
+        self.is_written(id)
+            || self.storage.databases.get(&id).is_some_and(|status| !status.members.is_empty())
     }
 
     /// Whether a volume or database is lost, or not completely restored.
@@ -165,8 +188,10 @@ impl State {
         self.stores_of(subject).into_iter().any(|store| {
             let Subject::Resource(ResourceKey { id, .. }) = store else { return false };
             let (volume, database) = (self.storage.volumes.get(&id), self.storage.databases.get(&id));
-            let is_readable = volume.is_some_and(|it| self.openable(it).any(|node| it.is_current(node)))
-                || database.is_some_and(|it| self.nodes_up().any(|node| it.primary == Some(node.id)));
+            let is_readable = volume
+                .is_some_and(|volume| self.openable(volume).any(|node| volume.is_current(node)))
+                || database
+                    .is_some_and(|database| self.nodes_up().any(|node| database.primary == Some(node.id)));
             self.awaits_restore(store) || (self.is_placed(store) && !is_readable)
         })
     }
@@ -183,9 +208,9 @@ impl State {
 
     pub(super) fn creation_time(&self, subject: Subject) -> Timestamp {
         let at = match subject {
-            Subject::Vm(id) => self.compute.vms.get(&id).map(|it| it.created_at),
-            Subject::Resource(key) => self.resources.get(&key).map(|it| it.created_at),
-            Subject::Project(id) => self.tenancy.projects.get(&id).map(|it| it.created_at),
+            Subject::Vm(id) => self.compute.vms.get(&id).map(|vm| vm.created_at),
+            Subject::Resource(key) => self.resources.get(&key).map(|resource| resource.created_at),
+            Subject::Project(id) => self.tenancy.projects.get(&id).map(|project| project.created_at),
             _ => None,
         };
         // Ignore a creation time in the future, which a clock correction can leave behind.

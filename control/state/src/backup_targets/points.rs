@@ -70,7 +70,7 @@ impl<'a> BackupHistory<'a> {
 
     /// The subset of [`Self::entries`] that is not known to lack data.
     pub fn intact(&self, subject: Subject) -> Vec<&'a CatalogEntry> {
-        self.entries(subject).iter().copied().filter(|it| self.is_intact(it)).collect()
+        self.entries(subject).iter().copied().filter(|entry| self.is_intact(entry)).collect()
     }
 
     fn is_intact(&self, entry: &CatalogEntry) -> bool {
@@ -84,8 +84,12 @@ impl<'a> BackupHistory<'a> {
 
     /// Whether the text is an object's id, its present name, or its name in a backup.
     pub fn is_named(&self, subject: Subject, text: &str) -> bool {
-        let former = self.entries(subject).iter().filter_map(|it| object_in(it, subject)).map(|it| &it.name);
-        subject.id() == text || former.chain(self.state.name_of(subject)).any(|it| it.as_str() == text)
+        let former = self
+            .entries(subject)
+            .iter()
+            .filter_map(|entry| object_in(entry, subject))
+            .map(|object| &object.name);
+        subject.id() == text || former.chain(self.state.name_of(subject)).any(|name| name.as_str() == text)
     }
 
     /// All complete restore points of an object, oldest first.
@@ -93,7 +97,7 @@ impl<'a> BackupHistory<'a> {
         self.entries(subject)
             .iter()
             .copied()
-            .filter_map(|it| self.point_in(it, subject, it.backup.at))
+            .filter_map(|entry| self.point_in(entry, subject, entry.backup.at))
             .collect()
     }
 
@@ -104,8 +108,12 @@ impl<'a> BackupHistory<'a> {
     pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
         let last_until = |end: Timestamp| {
             let limited = self.entries(subject).iter().map(|entry| {
-                let chosen =
-                    self.state.backups.lineage.ancestor(entry.backup.city).and_then(|it| it.restored_to);
+                let chosen = self
+                    .state
+                    .backups
+                    .lineage
+                    .ancestor(entry.backup.city)
+                    .and_then(|ancestor| ancestor.restored_to);
                 (*entry, to.or(chosen).unwrap_or(end))
             });
             let mut candidates: Vec<_> =
@@ -121,13 +129,13 @@ impl<'a> BackupHistory<'a> {
     fn before_emptying(&self, newest: &RestorePoint<'_>) -> Option<RestorePoint<'a>> {
         let owner = self.key.owner();
         let deleted_at =
-            |subject: &Subject| self.repository.objects.get(subject).and_then(|it| it.deleted_at);
+            |subject: &Subject| self.repository.objects.get(subject).and_then(|object| object.deleted_at);
         if newest.object.subject != owner || deleted_at(&owner).is_none() {
             return None;
         }
         let services = self.series.iter().filter(|it| *it.0 != owner);
-        let ends =
-            services.filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|it| it.backup.at)));
+        let ends = services
+            .filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|entry| entry.backup.at)));
         self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))
     }
 
@@ -147,9 +155,9 @@ impl<'a> BackupHistory<'a> {
             // An application without files has no backup of its own, so its restore point is as recent as its
             // databases.
             let points =
-                object.uses.iter().map(|it| self.point(*it, Some(to))).collect::<Option<Vec<_>>>()?;
-            at = points.iter().map(|it| it.at).max().unwrap_or(at);
-            used.extend(points.iter().map(|it| it.entry));
+                object.uses.iter().map(|used| self.point(*used, Some(to))).collect::<Option<Vec<_>>>()?;
+            at = points.iter().map(|point| point.at).max().unwrap_or(at);
+            used.extend(points.iter().map(|point| point.entry));
         } else {
             for other in &object.uses {
                 used.push(self.companion(*other, at)?);
@@ -170,8 +178,8 @@ impl<'a> BackupHistory<'a> {
     fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
         let mut entries = self.intact(subject).into_iter();
         match self.entries(subject).first()?.backup.chain {
-            Some(_) => entries.rfind(|it| (it.backup.earliest()..=it.backup.at).contains(&at)),
-            None => entries.min_by_key(|it| it.backup.at.0.abs_diff(at.0)),
+            Some(_) => entries.rfind(|entry| (entry.backup.earliest()..=entry.backup.at).contains(&at)),
+            None => entries.min_by_key(|entry| entry.backup.at.0.abs_diff(at.0)),
         }
     }
 
@@ -182,32 +190,33 @@ impl<'a> BackupHistory<'a> {
             return Some(entry);
         }
         let all = self.intact(self.key.owner());
-        let (before, after) = all.split_at(all.partition_point(|it| it.backup.at < at));
-        let deleted_at = self.repository.objects.get(&subject).and_then(|it| it.deleted_at);
-        let next = after.iter().find(|it| it.backup.city == entry.backup.city);
-        next.filter(|it| deleted_at.is_none_or(|end| it.backup.at < end)).or(before.last()).copied()
+        let (before, after) = all.split_at(all.partition_point(|entry| entry.backup.at < at));
+        let deleted_at = self.repository.objects.get(&subject).and_then(|object| object.deleted_at);
+        let next = after.iter().find(|other| other.backup.city == entry.backup.city);
+        next.filter(|entry| deleted_at.is_none_or(|end| entry.backup.at < end)).or(before.last()).copied()
     }
 }
 
 fn object_in(entry: &CatalogEntry, subject: Subject) -> Option<&SavedObject> {
-    entry.backup.objects().find(|it| it.subject == subject)
+    entry.backup.objects().find(|object| object.subject == subject)
 }
 
 impl State {
     /// A repository's backups by object; `None` if it does not exist or its project is erased.
     pub fn backup_history(&self, key: &RepositoryKey) -> Option<BackupHistory<'_>> {
-        let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
+        let is_erased = key.project.is_some_and(|project| self.residency.erasures.contains_key(&project));
         let (key, repository) = self.backups.repositories.get_key_value(key).filter(|_| !is_erased)?;
-        let mut entries: Vec<&CatalogEntry> = repository.catalog.values().map(|it| &**it).collect();
-        entries.sort_by_key(|it| (it.backup.at, it.backup.data_bytes));
+        let mut entries: Vec<&CatalogEntry> = repository.catalog.values().map(|entry| &**entry).collect();
+        entries.sort_by_key(|entry| (entry.backup.at, entry.backup.data_bytes));
         let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
         for entry in entries {
             let parts = entry.backup.parts.iter();
-            let parts =
-                parts.filter(|it| repository.objects.get(&it.subject).is_none_or(|it| !it.is_forgotten));
+            let parts = parts.filter(|part| {
+                repository.objects.get(&part.subject).is_none_or(|status| !status.is_forgotten)
+            });
             parts
                 .chain([&entry.backup.item])
-                .for_each(|it| series.entry(it.subject).or_default().push(entry));
+                .for_each(|part| series.entry(part.subject).or_default().push(entry));
         }
         Some(BackupHistory { state: self, key, repository, series })
     }
@@ -224,31 +233,33 @@ impl State {
         };
         let deleted = self.backups.repositories.iter().filter(|(key, _)| key.project.is_some_and(is_deleted));
         deleted
-            .filter_map(|(_, it)| it.catalog.values().max_by_key(|it| it.backup.at)?.backup.project.clone())
+            .filter_map(|(_, repository)| {
+                repository.catalog.values().max_by_key(|entry| entry.backup.at)?.backup.project.clone()
+            })
             .collect()
     }
 
     /// Resolves a restore request to a restore point. Among targets the newest point wins; if several objects
     /// match the name, the request is ambiguous.
     pub fn restore_point(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
-        let histories = query.projects.iter().flat_map(|it| self.backup_histories(*it));
+        let histories = query.projects.iter().flat_map(|project| self.backup_histories(*project));
         let (mut points, mut missing) = (Vec::<RestorePoint<'_>>::new(), Unresolved::NoBackup);
-        for history in histories.filter(|it| query.from.is_none_or(|from| it.key.target == *from)) {
+        for history in histories.filter(|history| query.from.is_none_or(|from| history.key.target == *from)) {
             for object in history.objects() {
                 if object.kind == query.kind && history.is_named(object.subject, query.name) {
                     missing = Unresolved::NoPoint;
                     let point = history.point(object.subject, query.to);
                     let newest = point.as_ref().filter(|_| query.to.is_none());
-                    let earlier = newest.and_then(|it| history.before_emptying(it));
+                    let earlier = newest.and_then(|point| history.before_emptying(point));
                     points.extend(earlier.or(point));
                 }
             }
         }
-        points.sort_by_key(|it| {
-            (it.object.subject, it.at, self.backup_worker(it.repository, self.time).is_some())
+        points.sort_by_key(|point| {
+            (point.object.subject, point.at, self.backup_worker(point.repository, self.time).is_some())
         });
         points.reverse();
-        points.dedup_by_key(|it| it.object.subject);
+        points.dedup_by_key(|point| point.object.subject);
         if points.len() > 1 { Err(Unresolved::Ambiguous(points)) } else { points.pop().ok_or(missing) }
     }
 }

@@ -25,40 +25,47 @@ impl State {
     /// The test restores (*proofs*) that are due: first those that failed at least a day ago, then the services that
     /// were tested longest ago. None runs on a target's first day, which is reserved for its first backups.
     pub fn proofs_due(&self, now: Timestamp) -> Vec<RestorePoint<'_>> {
-        let all = self.tenancy.projects.keys().flat_map(|it| self.proof_candidates(*it, now));
-        let (mut failed, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.failed_at.is_some());
-        failed.retain(|it| it.failed_at.is_some_and(|at| now.since_ms(at) >= DAY_MS));
+        let all = self.tenancy.projects.keys().flat_map(|project| self.proof_candidates(*project, now));
+        let (mut failed, mut others): (Vec<_>, Vec<_>) =
+            all.partition(|candidate| candidate.failed_at.is_some());
+        failed.retain(|candidate| candidate.failed_at.is_some_and(|at| now.since_ms(at) >= DAY_MS));
         let count = others.len();
-        others.retain(|it| it.proven_at.is_none_or(|at| now.since_ms(at) >= WEEK_MS));
-        others.sort_by_key(|it| it.proven_at);
+        others.retain(|candidate| candidate.proven_at.is_none_or(|at| now.since_ms(at) >= WEEK_MS));
+        others.sort_by_key(|candidate| candidate.proven_at);
         let proven = count - others.len();
         others.truncate(count.div_ceil(ROTATION_WEEKS).max(SAMPLE_MIN).saturating_sub(proven));
-        failed.into_iter().chain(others).map(|it| it.point).collect()
+        failed.into_iter().chain(others).map(|candidate| candidate.point).collect()
     }
 
     /// The services of a project that can be test-restored. An application's test also covers its shares and
     /// databases.
     fn proof_candidates(&self, project: ProjectId, now: Timestamp) -> Vec<Candidate<'_>> {
         let services = self.backup_services(project);
-        let apps = services.iter().filter(|it| it.kind == SavedKind::App);
-        let covered: BTreeSet<Subject> = apps.flat_map(|it| self.stores_of(it.subject)).collect();
+        let apps = services.iter().filter(|service| service.kind == SavedKind::App);
+        let covered: BTreeSet<Subject> = apps.flat_map(|app| self.stores_of(app.subject)).collect();
         let mut candidates = Vec::new();
         for history in self.backup_histories(project) {
             let target = &history.key.target;
-            let is_settled =
-                self.backups.targets.get(target).is_some_and(|it| now.since_ms(it.added_at) >= DAY_MS);
+            let is_settled = self
+                .backups
+                .targets
+                .get(target)
+                .is_some_and(|target| now.since_ms(target.added_at) >= DAY_MS);
             if !is_settled
                 || self.backup_hold(target).is_some()
                 || self.backup_worker(history.key, now).is_none()
             {
                 continue;
             }
-            for subject in services.iter().map(|it| it.subject).filter(|it| !covered.contains(it)) {
+            for subject in
+                services.iter().map(|service| service.subject).filter(|subject| !covered.contains(subject))
+            {
                 let status = history.repository.objects.get(&subject);
                 candidates.extend(history.point(subject, None).map(|point| Candidate {
                     point,
-                    proven_at: status.and_then(|it| it.proof).map(|it| it.at),
-                    failed_at: status.and_then(|it| it.proof_failure.as_ref()).map(|it| it.at),
+                    proven_at: status.and_then(|status| status.proof).map(|proof| proof.at),
+                    failed_at:
+                        status.and_then(|status| status.proof_failure.as_ref()).map(|failure| failure.at),
                 }));
             }
         }

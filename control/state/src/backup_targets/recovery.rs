@@ -63,8 +63,12 @@ struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     fn new(state: &'a State, choice: &'a RecoveryChoice, project: Option<ProjectId>) -> Self {
-        let keys: Vec<_> =
-            state.backups.targets.keys().map(|it| RepositoryKey { target: it.clone(), project }).collect();
+        let keys: Vec<_> = state
+            .backups
+            .targets
+            .keys()
+            .map(|target| RepositoryKey { target: target.clone(), project })
+            .collect();
         let histories = keys.iter().filter_map(|key| state.backup_history(key)).collect();
         Self { state, choice, project, keys, histories }
     }
@@ -74,32 +78,35 @@ impl<'a> Sources<'a> {
     }
 
     fn points(&self, subject: Subject, to: Option<Timestamp>) -> Vec<RestorePoint<'a>> {
-        self.histories.iter().filter_map(|it| it.point(subject, to)).collect()
+        self.histories.iter().filter_map(|history| history.point(subject, to)).collect()
     }
 
     fn best(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
-        let selected = self.points(subject, to).into_iter().filter(|it| self.is_selected(it.repository));
-        selected.max_by_key(|it| {
-            let ancestor = self.state.backups.lineage.ancestor(it.entry.backup.city);
-            let is_origin = ancestor.is_some_and(|city| city.target.as_ref() == Some(&it.repository.target));
-            (ancestor.map_or(u64::MAX, |city| city.rebuilt_at.0), is_origin, it.at)
+        let selected =
+            self.points(subject, to).into_iter().filter(|point| self.is_selected(point.repository));
+        selected.max_by_key(|point| {
+            let ancestor = self.state.backups.lineage.ancestor(point.entry.backup.city);
+            let is_origin =
+                ancestor.is_some_and(|city| city.target.as_ref() == Some(&point.repository.target));
+            (ancestor.map_or(u64::MAX, |city| city.rebuilt_at.0), is_origin, point.at)
         })
     }
 
     /// The newest restore point of an application that uses this volume or database, and has lost its files.
     fn of_application(&self, store: Subject) -> Option<RestorePoint<'a>> {
         let state = self.state;
-        let apps = state.resources_in(self.project?, Kind::App).map(|it| Subject::Resource(it.key()));
+        let apps =
+            state.resources_in(self.project?, Kind::App).map(|resource| Subject::Resource(resource.key()));
         let points = apps
             .filter(|app| state.stores_of(*app).contains(&store))
             .filter_map(|app| self.best(app, self.choice.to));
-        let with_lost_files = points.filter(|it| {
-            let files = &it.entry.backup;
+        let with_lost_files = points.filter(|point| {
+            let files = &point.entry.backup;
             files.item.kind == SavedKind::Share
                 && (state.awaits_restore(files.item.subject)
                     || state.backups.lineage.ancestor(files.city).is_some())
         });
-        with_lost_files.max_by_key(|it| it.at)
+        with_lost_files.max_by_key(|point| point.at)
     }
 
     fn choose(&self, subject: Subject) -> Option<ChosenBackup> {
@@ -118,20 +125,21 @@ impl<'a> Sources<'a> {
             return Some(chosen(&point, point.entry, None));
         }
         let with_files = self.of_application(subject).and_then(|point| {
-            let entry = point.entries().into_iter().find(|it| it.backup.item.subject == subject)?;
+            let entry = point.entries().into_iter().find(|entry| entry.backup.item.subject == subject)?;
             Some(chosen(&point, entry, Some(point.object.subject)))
         });
-        let backup = with_files.or_else(|| self.best(subject, to).map(|it| chosen(&it, it.entry, None)))?;
-        let later = self.points(subject, to).iter().map(|it| it.at).max().filter(|at| *at > backup.at);
-        let history = self.histories.iter().find(|it| *it.key == backup.repository)?;
+        let backup =
+            with_files.or_else(|| self.best(subject, to).map(|point| chosen(&point, point.entry, None)))?;
+        let later = self.points(subject, to).iter().map(|point| point.at).max().filter(|at| *at > backup.at);
+        let history = self.histories.iter().find(|history| *history.key == backup.repository)?;
         let ancestor = self.state.backups.lineage.ancestor(backup.entry.backup.city);
-        let limit = to.or(ancestor.and_then(|it| it.restored_to));
+        let limit = to.or(ancestor.and_then(|ancestor| ancestor.restored_to));
         let unusable = |store: Subject| {
             let newest = history.point(store, to)?;
             let broken =
-                history.entries(store).iter().filter(|it| history.repository.is_broken(&it.snapshot));
+                history.entries(store).iter().filter(|entry| history.repository.is_broken(&entry.snapshot));
             let status = history.repository.objects.get(&newest.entry.backup.item.subject);
-            let all = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
+            let all = broken.map(|entry| entry.backup.at).chain(status.and_then(|status| status.vanished_at));
             all.filter(|at| *at > newest.at && limit.is_none_or(|to| *at <= to)).max()
         };
         // Look for unusable backups of all of the application's volumes and databases, because any one of
@@ -146,7 +154,7 @@ impl<'a> Sources<'a> {
     fn unlisted(&self, chosen: Option<&RepositoryKey>) -> Option<&RepositoryKey> {
         let state = self.state;
         let first = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
-        let is_settled = chosen.is_some_and(|it| Some(&it.target) == first);
+        let is_settled = chosen.is_some_and(|key| Some(&key.target) == first);
         self.keys.iter().filter(|key| self.is_selected(key) && !state.is_listed(key)).find(|key| {
             let may_answer = state.backups.targets[&key.target].reach.is_empty()
                 || state.backup_worker(key, state.time).is_some();
@@ -158,15 +166,15 @@ impl<'a> Sources<'a> {
     /// Whether a backup of the object has become unusable.
     fn had_backup(&self, subject: Subject) -> bool {
         let item = self.state.backup_item_of(subject).unwrap_or(subject);
-        self.histories.iter().any(|it| {
-            it.intact(item).is_empty()
-                && it.repository.objects.get(&item).is_some_and(|it| it.vanished_at.is_some())
+        self.histories.iter().any(|history| {
+            history.intact(item).is_empty()
+                && history.repository.objects.get(&item).is_some_and(|object| object.vanished_at.is_some())
         })
     }
 
     fn source(&self, subject: Subject) -> RecoverySource {
         let chosen = self.choose(subject);
-        if let Some(key) = self.unlisted(chosen.as_ref().map(|it| &it.repository)) {
+        if let Some(key) = self.unlisted(chosen.as_ref().map(|chosen| &chosen.repository)) {
             return RecoverySource::Unlisted(key.clone());
         }
         let unwritten = &self.state.backups.lineage.unwritten;
@@ -192,7 +200,7 @@ impl State {
     /// The number of servers that have to become ready before a pending recovery starts by itself.
     pub fn servers_awaited(&self) -> usize {
         let lineage = &self.backups.lineage;
-        let ready = lineage.servers_ready.iter().filter(|it| self.nodes.contains_key(*it)).count();
+        let ready = lineage.servers_ready.iter().filter(|server| self.nodes.contains_key(*server)).count();
         usize::from(lineage.servers_needed).saturating_sub(ready)
     }
 
@@ -207,7 +215,7 @@ impl State {
     /// Why the listing of a repository keeps failing.
     pub fn listing_failure(&self, key: &RepositoryKey) -> Option<&AttemptFailure> {
         let failure = self.backups.repositories.get(key)?.status.failures.get(&RepositoryTask::Index);
-        failure.filter(|it| it.count >= LISTINGS_MAX)
+        failure.filter(|failure| failure.count >= LISTINGS_MAX)
     }
 
     /// Whether a rebuilt city's repository is still as the lost city left it: with that city's restic locks,
@@ -231,8 +239,8 @@ impl State {
 
     pub(crate) fn is_store_lost(&self, key: ResourceKey) -> bool {
         match key.kind {
-            Kind::Volume => self.storage.volumes.get(&key.id).is_some_and(|it| it.is_lost()),
-            Kind::Database => self.storage.databases.get(&key.id).is_some_and(|it| it.is_lost()),
+            Kind::Volume => self.storage.volumes.get(&key.id).is_some_and(|volume| volume.is_lost()),
+            Kind::Database => self.storage.databases.get(&key.id).is_some_and(|database| database.is_lost()),
             _ => false,
         }
     }
@@ -241,11 +249,11 @@ impl State {
     fn is_being_recovered(&self, key: ResourceKey) -> bool {
         let Some(recovery) = self.running_recovery() else { return false };
         if key.kind == Kind::Volume {
-            return self.fill_of(key.id).is_some_and(|it| it.operation == recovery.id);
+            return self.fill_of(key.id).is_some_and(|fill| fill.operation == recovery.id);
         }
-        let from = self.spec_of::<Database>(key.id).and_then(|it| it.from.as_ref());
-        from.is_some_and(|it| recovery.fetched.contains(&it.of))
-            && self.storage.databases.get(&key.id).is_some_and(|it| it.is_restoring)
+        let from = self.spec_of::<Database>(key.id).and_then(|database| database.from.as_ref());
+        from.is_some_and(|from| recovery.fetched.contains(&from.of))
+            && self.storage.databases.get(&key.id).is_some_and(|database| database.is_restoring)
     }
 
     /// All lost objects, in the order of their restore: archives, databases, shares, images, other volumes.
@@ -253,11 +261,13 @@ impl State {
         let mut lost = Vec::new();
         for project in self.tenancy.projects.keys().copied().map(Some).chain([None]) {
             let images = self.lost_images(project);
-            lost.extend(images.map(|it| (if it.is_archive { 0 } else { 3 }, project, Subject::Image(it.id))));
+            lost.extend(
+                images.map(|image| (if image.is_archive { 0 } else { 3 }, project, Subject::Image(image.id))),
+            );
         }
         for store in self.resources_of(Kind::Database).chain(self.resources_of(Kind::Volume)) {
             let (key, subject) = (store.key(), Subject::Resource(store.key()));
-            let rank = match self.saved_object(subject).map(|it| it.kind) {
+            let rank = match self.saved_object(subject).map(|object| object.kind) {
                 None => continue,
                 Some(SavedKind::Database) => 1,
                 Some(SavedKind::Share) => 2,
@@ -279,15 +289,21 @@ impl State {
 
     /// The services that are older than the last rebuild, or have data from a backup.
     pub fn recovered_services(&self) -> Vec<Subject> {
-        let rebuilt_at = self.backups.lineage.ancestors.last().map(|it| it.rebuilt_at);
+        let rebuilt_at = self.backups.lineage.ancestors.last().map(|ancestor| ancestor.rebuilt_at);
         let is_restored = |store: &Subject| {
             let Subject::Resource(key) = store else { return false };
             self.restored_mib(key.id).is_some()
-                || self.spec_of::<Database>(key.id).is_some_and(|it| it.restored_at.0 > 0)
+                || self.spec_of::<Database>(key.id).is_some_and(|database| database.restored_at.0 > 0)
         };
-        let all = self.tenancy.projects.keys().flat_map(|it| self.backup_services(*it)).map(|it| it.subject);
-        all.filter(|it| {
-            Some(self.creation_time(*it)) <= rebuilt_at || self.stores_of(*it).iter().any(is_restored)
+        let all = self
+            .tenancy
+            .projects
+            .keys()
+            .flat_map(|project| self.backup_services(*project))
+            .map(|service| service.subject);
+        all.filter(|subject| {
+            Some(self.creation_time(*subject)) <= rebuilt_at
+                || self.stores_of(*subject).iter().any(is_restored)
         })
         .collect()
     }
@@ -295,8 +311,8 @@ impl State {
     /// Whether a service cannot run before something is restored.
     pub fn lacks_data(&self, service: Subject) -> bool {
         let app = if let Subject::Resource(key) = service { self.app(key.id) } else { None };
-        let release = app.and_then(|it| it.status.releases.get(&it.status.live?));
-        release.is_some_and(|it| self.awaited_data(it).is_some())
-            || self.stores_of(service).into_iter().any(|it| self.awaits_restore(it))
+        let release = app.and_then(|app| app.status.releases.get(&app.status.live?));
+        release.is_some_and(|release| self.awaited_data(release).is_some())
+            || self.stores_of(service).into_iter().any(|store| self.awaits_restore(store))
     }
 }

@@ -24,12 +24,17 @@ impl BackupTables {
     pub(crate) fn rows(&self) -> impl Iterator<Item = BackupRow> {
         let lineage =
             (*self.lineage != CityLineage::default()).then(|| BackupRow::Lineage(self.lineage.clone()));
-        let targets = self.targets.iter().map(|(name, it)| BackupRow::Target(name.clone(), it.clone()));
+        let targets =
+            self.targets.iter().map(|(name, target)| BackupRow::Target(name.clone(), target.clone()));
         let repositories = self.repositories.iter().flat_map(|(key, it)| {
             std::iter::once(BackupRow::Repository(key.clone(), it.status.clone()))
-                .chain(it.objects.iter().map(move |(id, it)| BackupRow::Object(key.clone(), *id, it.clone())))
-                .chain(it.catalog.values().map(move |it| BackupRow::Entry(key.clone(), it.clone())))
-                .chain(it.expired.iter().map(move |it| BackupRow::Expired(key.clone(), *it)))
+                .chain(
+                    it.objects
+                        .iter()
+                        .map(move |(id, status)| BackupRow::Object(key.clone(), *id, status.clone())),
+                )
+                .chain(it.catalog.values().map(move |entry| BackupRow::Entry(key.clone(), entry.clone())))
+                .chain(it.expired.iter().map(move |snapshot| BackupRow::Expired(key.clone(), *snapshot)))
         });
         lineage.into_iter().chain(targets).chain(repositories)
     }
@@ -45,14 +50,14 @@ impl BackupTables {
                 self.targets.contains_key(&key.target)
                     && repositories.insert(key, Repository { status, ..Repository::default() }).is_none()
             }
-            BackupRow::Object(key, id, status) => {
-                repositories.get_mut(&key).is_some_and(|it| it.objects.insert(id, status).is_none())
-            }
+            BackupRow::Object(key, id, status) => repositories
+                .get_mut(&key)
+                .is_some_and(|repository| repository.objects.insert(id, status).is_none()),
             BackupRow::Entry(key, entry) => repositories
                 .get_mut(&key)
-                .is_some_and(|it| it.catalog.insert(entry.snapshot, entry).is_none()),
+                .is_some_and(|repository| repository.catalog.insert(entry.snapshot, entry).is_none()),
             BackupRow::Expired(key, id) => {
-                repositories.get_mut(&key).is_some_and(|it| it.expired.insert(id).is_none())
+                repositories.get_mut(&key).is_some_and(|repository| repository.expired.insert(id).is_none())
             }
         }
     }

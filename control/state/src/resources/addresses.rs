@@ -21,7 +21,7 @@ const ADDRESSES_MAX: usize = 32;
 pub(super) fn families(state: &State, network: ResourceId) -> Vec<Vec<&Subnet>> {
     let users = state.users_of(ResourceKey { kind: Kind::Network, id: network });
     let mut families: Vec<Vec<(_, &Subnet)>> = Vec::new();
-    for (created_at, subnet) in users.filter_map(|it| Some((it.created_at, Subnet::of(&it.spec)?))) {
+    for (created_at, subnet) in users.filter_map(|user| Some((user.created_at, Subnet::of(&user.spec)?))) {
         match families.iter_mut().find(|family| family[0].1.range.is_ipv4() == subnet.range.is_ipv4()) {
             Some(family) => family.push((created_at, subnet)),
             None => families.push(vec![(created_at, subnet)]),
@@ -41,7 +41,8 @@ pub(super) fn address_in(
     family: &[&Subnet],
     former: &BTreeSet<IpAddr>,
 ) -> Result<IpAddr, Rejection> {
-    let is_usable = |at: &IpAddr| subnet_with(family, *at).is_some_and(|it| is_available(state, it, *at));
+    let is_usable =
+        |at: &IpAddr| subnet_with(family, *at).is_some_and(|subnet| is_available(state, subnet, *at));
     if let Some(kept) = former.iter().copied().find(is_usable) {
         return Ok(kept);
     }
@@ -128,7 +129,10 @@ pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<
     match state.derived.resources.addresses.get(&(subnet.network, wanted)) {
         None => Ok(()),
         Some(key) => {
-            let by = state.resources.get(key).map_or_else(|| key.to_string(), |it| it.name.to_string());
+            let by = state
+                .resources
+                .get(key)
+                .map_or_else(|| key.to_string(), |resource| resource.name.to_string());
             Err(invalid("addresses", format!("{wanted} is given to {by}")))
         }
     }

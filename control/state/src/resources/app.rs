@@ -56,7 +56,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
         return Err(message::too_many_database_logins(LOGINS_MAX).limit_reached());
     }
     if before.is_none_or(|before| before.publication != asked.publication) {
-        asked.publication.iter().try_for_each(|it| publication(state, draft, it))?;
+        asked.publication.iter().try_for_each(|published| publication(state, draft, published))?;
     }
     let network = before.and_then(|before| before.network).or(asked.network);
     if asked.network.is_some_and(|asked| Some(asked) != network) {
@@ -135,7 +135,12 @@ fn publication(state: &State, draft: &Draft<'_>, asked: &Publication) -> Result<
 }
 
 fn uploaded(state: &State, project: Option<ProjectId>, package: ImageId) -> Result<(), Rejection> {
-    match state.compute.images.get(&package).is_some_and(|it| it.is_archive && Some(it.project) == project) {
+    match state
+        .compute
+        .images
+        .get(&package)
+        .is_some_and(|image| image.is_archive && Some(image.project) == project)
+    {
         true => Ok(()),
         false => Err(invalid("package", "was not uploaded to this project, or has expired: push it again")),
     }
@@ -178,7 +183,8 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
 
 pub(crate) fn template_fits(level: Level, template: &Template) -> Result<(), Rejection> {
     let bytes = scp_codec::to_payload(template).map_or(usize::MAX, |bytes| bytes.len());
-    let sealing: usize = template.secrets().into_iter().map(|it| it.len() - counted_len(level, it)).sum();
+    let sealing: usize =
+        template.secrets().into_iter().map(|secret| secret.len() - counted_len(level, secret)).sum();
     if bytes - sealing > TEMPLATE_BYTES_MAX {
         let why = format!("and the other settings have more than {TEMPLATE_BYTES_MAX} bytes");
         return Err(invalid("env", why));
@@ -191,11 +197,12 @@ pub(crate) fn template_fits(level: Level, template: &Template) -> Result<(), Rej
 
 fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
     let is_built = |name: &Name| {
-        let is_of_runtime = |it: &Recipe| it.software == Software::Language(asked.runtime);
+        let is_of_runtime = |recipe: &Recipe| recipe.software == Software::Language(asked.runtime);
         state.level >= Level::FOURTH && Recipe::named(name.as_str()).is_some_and(is_of_runtime)
     };
     let is_added = |name: &Name| state.app_settings().roots.contains_key(name);
-    if let Some(root) = asked.root.iter().chain(&asked.default_root).find(|it| !is_added(it) && !is_built(it))
+    if let Some(root) =
+        asked.root.iter().chain(&asked.default_root).find(|root| !is_added(root) && !is_built(root))
     {
         let why = format!(
             "{root} is not installed in this city; an administrator adds it: scpctl app runtime add {root}"
@@ -208,7 +215,7 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
     if asked.packages.len() > root::PACKAGES_MAX {
         return Err(message::too_many_packages(root::PACKAGES_MAX).limit_reached());
     }
-    if !asked.packages.is_empty() && !asked.root_spec().is_some_and(|it| is_built(&it.name)) {
+    if !asked.packages.is_empty() && !asked.root_spec().is_some_and(|spec| is_built(&spec.name)) {
         return Err(message::packages_need_built_runtime().invalid("packages"));
     }
     let mut url_paths = asked.static_dirs.keys().filter(|path| *path != "/").chain([&asked.prefix]);
@@ -257,7 +264,9 @@ fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), R
         return Err(message::too_many_shared_directories(MOUNTS_MAX).limit_reached());
     }
     asked.inherited.iter().try_for_each(|path| directory("inherited_directories", path))?;
-    let has_it = |it: &Template| it.persistence.as_ref().is_some_and(|it| it.share == asked.share);
+    let has_it = |template: &Template| {
+        template.persistence.as_ref().is_some_and(|persistence| persistence.share == asked.share)
+    };
     let mut others = state.apps().filter(|other| other.resource.id != app);
     match others.find(|other| has_it(&other.spec.template) || other.active_templates().any(has_it)) {
         Some(other) => Err(message::share_taken(&other.resource.name).invalid("persistent_share")),

@@ -26,15 +26,15 @@ pub(super) fn services(template: &Template) -> Result<(), Rejection> {
         return Err(message::services_need_one_instance().invalid(FIELD));
     }
     let order = service::start_order(all);
-    for (name, it) in all {
+    for (name, service) in all {
         if !order.contains(&name) {
             return Err(message::service_cannot_start(name).invalid(FIELD));
         }
-        if it.aliases.iter().chain([name]).any(|host| program.database_hosts.contains(host)) {
+        if service.aliases.iter().chain([name]).any(|host| program.database_hosts.contains(host)) {
             return Err(message::service_named_like_database(name).invalid(FIELD));
         }
-        settings(template, name, it)?;
-        mounts(name, it)?;
+        settings(template, name, service)?;
+        mounts(name, service)?;
     }
     if program.is_composed() { composed(template) } else { Ok(()) }
 }
@@ -47,12 +47,12 @@ fn composed(template: &Template) -> Result<(), Rejection> {
         ("release_command", program.release_command.is_some()),
         ("writable", !program.writable.is_empty()),
         ("mounts", !template.mounts.is_empty()),
-        ("login_file", program.serving.as_ref().is_some_and(|it| it.login_file.is_some())),
+        ("login_file", program.serving.as_ref().is_some_and(|serving| serving.login_file.is_some())),
     ];
     if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
         return Err(message::not_with_services().invalid(field));
     }
-    let routed = program.services.values().filter(|it| it.http_port.is_some()).count();
+    let routed = program.services.values().filter(|service| service.http_port.is_some()).count();
     match routed == usize::from(program.health.kind != HealthKind::Process) {
         true => Ok(()),
         false => Err(message::one_routed_service().invalid(FIELD)),
@@ -93,7 +93,9 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
         }
     }
     let arguments = it.entrypoint.iter().chain(&it.command).flatten().chain(&it.check.test);
-    let mut needed = arguments.filter(|it| it.starts_with(ARGUMENT_PREFIX)).map(|it| format!("{name}/{it}"));
+    let mut needed = arguments
+        .filter(|argument| argument.starts_with(ARGUMENT_PREFIX))
+        .map(|argument| format!("{name}/{argument}"));
     match needed.find(|variable| !template.env.contains_key(variable)) {
         Some(variable) => Err(message::service_needs_variable(name, variable.escape_debug()).invalid("env")),
         None => Ok(()),
@@ -102,11 +104,12 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
 
 /// Whether a service is a worker: it is not the web service, has a command, and uses none of the settings
 /// that need its own image.
-fn is_worker(name: &Name, it: &Service) -> bool {
-    let Service { command, depends_on, restart, stop_grace_s, memory_mib, .. } = it.clone();
+fn is_worker(name: &Name, service: &Service) -> bool {
+    let Service { command, depends_on, restart, stop_grace_s, memory_mib, .. } = service.clone();
     name.as_str() != WEB
-        && command.as_ref().is_some_and(|it| !it.is_empty())
-        && *it == Service { command, depends_on, restart, stop_grace_s, memory_mib, ..Service::default() }
+        && command.as_ref().is_some_and(|command| !command.is_empty())
+        && *service
+            == Service { command, depends_on, restart, stop_grace_s, memory_mib, ..Service::default() }
 }
 
 fn is_plain(path: &str) -> bool {

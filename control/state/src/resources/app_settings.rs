@@ -35,7 +35,7 @@ pub(super) fn settings(
             return Err(invalid("port", format!("{port} is in use")));
         }
     }
-    asked.wildcard.iter().try_for_each(|it| issued_fits(state, it))?;
+    asked.wildcard.iter().try_for_each(|issued| issued_fits(state, issued))?;
     if scp_codec::to_payload(&asked).map_or(true, |bytes| bytes.len() > BYTES_MAX) {
         return Err(invalid("settings", format!("have more than {BYTES_MAX} bytes")));
     }

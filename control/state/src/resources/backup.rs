@@ -23,7 +23,9 @@ pub(super) fn schedule(
     asked: BackupSchedule,
 ) -> Result<BackupSchedule, Rejection> {
     let before = draft.own::<BackupSchedule>();
-    let place = |it: &BackupSchedule| (it.volume, it.has_all_disks, it.folder.clone(), it.repository);
+    let place = |schedule: &BackupSchedule| {
+        (schedule.volume, schedule.has_all_disks, schedule.folder.clone(), schedule.repository)
+    };
     if before.is_some_and(|before| place(before) != place(&asked)) {
         return Err(invalid("folder", "and volume stay as they were; make another schedule instead"));
     }
@@ -54,7 +56,8 @@ pub(super) fn schedule(
             return Err(invalid("volumes", format!("a reason has at most {MESSAGE_BYTES_MAX} bytes")));
         }
         // A volume can be deleted during its first backup. That backup must be recorded, or it would never expire.
-        let was_in_project = || state.trace_of_volume(*volume).is_some_and(|it| it.project == draft.project);
+        let was_in_project =
+            || state.trace_of_volume(*volume).is_some_and(|trace| trace.project == draft.project);
         if old.is_none() && !was_in_project() {
             is_in_project(state, draft, *volume)?;
         }
@@ -66,7 +69,7 @@ pub(super) fn schedule(
 
 fn is_in_project(state: &State, draft: &Draft<'_>, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
-    let found = state.resources.get(&key).filter(|it| it.project == draft.project);
+    let found = state.resources.get(&key).filter(|resource| resource.project == draft.project);
     found.map(drop).ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
 }
 
@@ -76,7 +79,8 @@ fn may_be_on(state: &State, volume: ResourceId, node: NodeId) -> Result<(), Reje
         return Ok(());
     };
     let key = ResourceKey { kind: Kind::Volume, id: volume };
-    let name = state.resources.get(&key).map_or_else(|| volume.to_string(), |it| it.name.to_string());
+    let name =
+        state.resources.get(&key).map_or_else(|| volume.to_string(), |resource| resource.name.to_string());
     Err(Rejection::DataForbidden {
         what: format!("a backup of volume {name}"),
         node: known.profile.name.clone(),
@@ -94,11 +98,11 @@ impl State {
     ) -> impl Iterator<Item = (&'a Resource, &'a Volume)> {
         let vm =
             schedule.volume.filter(|_| schedule.has_all_disks).and_then(|id| self.spec_of::<Volume>(id)?.vm);
-        self.each::<Volume>().filter(move |(it, volume)| {
-            let is_named = schedule.volume.is_none_or(|named| named == it.id);
-            it.project == project
+        self.each::<Volume>().filter(move |(resource, volume)| {
+            let is_named = schedule.volume.is_none_or(|named| named == resource.id);
+            resource.project == project
                 && (is_named || vm.is_some() && volume.vm == vm)
-                && self.proof_of(Subject::Resource(it.key())).is_none()
+                && self.proof_of(Subject::Resource(resource.key())).is_none()
         })
     }
 

@@ -39,15 +39,17 @@ impl State {
         let external = self.bridged_to(network)?;
         let key = ResourceKey { kind: Kind::Network, id: network };
         let project = self.resources.get(&key)?.project?;
-        let vms = self.users_of(key).filter_map(|it| self.compute.vms.get(&self.spec_of::<Port>(it.id)?.vm?));
-        let listeners = self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
+        let vms =
+            self.users_of(key).filter_map(|user| self.compute.vms.get(&self.spec_of::<Port>(user.id)?.vm?));
+        let listeners =
+            self.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
         // A rehearsal's VMs have their originals' ids and later epochs. The lowest epoch makes the copies yield the LAN.
         let claimed = |epoch: Epoch| if self.backups.lineage.is_rehearsal { Epoch(0) } else { epoch };
         Some(Lan {
-            uplink: self.each::<ExternalNetwork>().position(|(it, _)| it.id == external)?,
+            uplink: self.each::<ExternalNetwork>().position(|(resource, _)| resource.id == external)?,
             servers: server_addresses(self).filter(IpAddr::is_ipv4).collect(),
-            platform_ports: listeners.map(|it| it.port()).chain([TUNNEL_PORT]).collect(),
-            reaches_servers: self.each::<ExternalNetwork>().any(|(_, it)| it.reaches_servers),
+            platform_ports: listeners.map(|address| address.port()).chain([TUNNEL_PORT]).collect(),
+            reaches_servers: self.each::<ExternalNetwork>().any(|(_, network)| network.reaches_servers),
             allowed: self.tenancy.projects.get(&project)?.egress.clone(),
             epochs: vms.filter_map(|vm| Some((vm.id, claimed(vm.placement?.epoch)))).collect(),
         })
@@ -57,13 +59,13 @@ impl State {
 fn server_addresses(state: &State) -> impl Iterator<Item = IpAddr> {
     state.nodes.values().flat_map(|node| {
         let listeners = [node.profile.mesh_address.ip(), node.profile.api_address.ip()];
-        listeners.into_iter().chain(node.interfaces.iter().map(|it| it.address))
+        listeners.into_iter().chain(node.interfaces.iter().map(|interface| interface.address))
     })
 }
 
 /// The bridged networks of all projects. Two external networks may be one LAN, so they are checked together.
 fn networks(state: &State) -> impl Iterator<Item = &Resource> {
-    let users = state.resources_of(Kind::ExternalNetwork).flat_map(|it| state.users_of(it.key()));
+    let users = state.resources_of(Kind::ExternalNetwork).flat_map(|resource| state.users_of(resource.key()));
     users.filter(|user| user.spec.kind() == Kind::Network)
 }
 
@@ -123,7 +125,7 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
         let why = "a bridged network needs pools: the addresses of the LAN that the project may use";
         return Err(invalid("pools", why));
     }
-    let gateways = state.each::<ExternalNetwork>().filter_map(|(_, it)| it.gateway);
+    let gateways = state.each::<ExternalNetwork>().filter_map(|(_, network)| network.gateway);
     let floating = state.derived.resources.floating.keys().map(|(_, at)| (IpAddr::V4(*at), "a floating IP"));
     let mut taken = server_addresses(state)
         .map(|at| (at, "a server's address"))
@@ -133,12 +135,12 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
         return Err(invalid("pools", format!("{at} is {what}; leave it out")));
     }
     let overlaps =
-        |other: &AddressPool| own.iter().any(|it| it.first <= other.last && other.first <= it.last);
+        |other: &AddressPool| own.iter().any(|pool| pool.first <= other.last && other.first <= pool.last);
     if let Some((_, other)) = pools(state).iter().find(|(id, other)| *id != draft.id && overlaps(other)) {
         return Err(invalid("pools", format!("{other} is granted to another bridged network")));
     }
     let users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
-    for (resource, port) in users.filter_map(|it| Some((it, Port::of(&it.spec)?))) {
+    for (resource, port) in users.filter_map(|user| Some((user, Port::of(&user.spec)?))) {
         if let Some(at) = addresses(port).find(|at| subnet.range.contains(*at) && !is_in(own, *at)) {
             return Err(invalid(
                 "pools",
@@ -178,7 +180,8 @@ pub(super) fn check_port(state: &State, port: &Port) -> Result<(), Rejection> {
 /// Why a port of the network may not use the address.
 pub(super) fn refusal(state: &State, network: ResourceId, address: IpAddr) -> Option<String> {
     state.bridged_to(network)?;
-    let granted: Vec<_> = state.subnets_of(network).flat_map(|it| it.options.pools.iter().copied()).collect();
+    let granted: Vec<_> =
+        state.subnets_of(network).flat_map(|subnet| subnet.options.pools.iter().copied()).collect();
     if is_in(&granted, address) {
         return None;
     }

@@ -34,7 +34,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     }
     names_fit(&asked)?;
     settings_fit(&asked)?;
-    if let Some(version) = asked.version.as_ref().filter(|it| asked.engine.recipe(it).is_none()) {
+    if let Some(version) = asked.version.as_ref().filter(|version| asked.engine.recipe(version).is_none()) {
         return Err(message::unknown_version(asked.engine.product(), version).invalid("version"));
     }
     encryption_fits(state, before, asked.encryption)?;
@@ -72,7 +72,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
         Some(asked) => Some(outside(state, before.and_then(|before| before.outside.as_ref()), asked)?),
         None => None,
     };
-    let counted = |it: &Database| state.without_shared_vcpus(takes(it), it.members.into());
+    let counted = |database: &Database| state.without_shared_vcpus(takes(database), database.members.into());
     let (takes, took) = (counted(&asked), before.map(counted).unwrap_or_default());
     quota_suffices(state, draft.project, takes.minus(took))?;
     if let Some(before) = before.filter(|_| state.level >= Level::THIRD) {

@@ -75,7 +75,8 @@ pub(super) fn floating_ip(
         (None, wanted) => free_address(state, asked.external, wanted)?,
     };
     let port = asked.port.and_then(|port| state.spec_of::<Port>(port));
-    let fixed_address = asked.fixed_address.filter(|at| port.is_some_and(|it| asked.target(it) == Some(*at)));
+    let fixed_address =
+        asked.fixed_address.filter(|at| port.is_some_and(|port| asked.target(port) == Some(*at)));
     Ok(FloatingIp { address: Some(address), fixed_address, ..asked })
 }
 

@@ -31,7 +31,10 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
     }
     if asked.port.is_some() {
         let key = ResourceKey { kind: Kind::FloatingIp, id: draft.id };
-        let name = state.resources.get(&key).map_or_else(|| draft.id.to_string(), |it| it.name.to_string());
+        let name = state
+            .resources
+            .get(&key)
+            .map_or_else(|| draft.id.to_string(), |resource| resource.name.to_string());
         let is_whole = draft.own::<FloatingIp>().is_some_and(|before| before.port.is_some());
         let why = match is_whole {
             true => "leads to one VM with all its ports; to forward single ones, take it from that VM first",
@@ -46,12 +49,13 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
     if asked.forwards.iter().any(|forward| forward.number == 0 || forward.to_number == 0) {
         return Err(invalid("forward", "ports are numbers from 1 to 65535"));
     }
-    let own: BTreeSet<_> = asked.forwards.iter().map(|it| (it.protocol, it.number)).collect();
+    let own: BTreeSet<_> = asked.forwards.iter().map(|forward| (forward.protocol, forward.number)).collect();
     if own.len() < asked.forwards.len() {
         return Err(invalid("forward", "a port leads to one VM only"));
     }
     asked.forwards.iter().try_for_each(|forward| can_be_reached(state, draft, forward.port))?;
-    let joined: BTreeSet<_> = networks(state, asked).into_iter().map(|it| state.joined_by(it)).collect();
+    let joined: BTreeSet<_> =
+        networks(state, asked).into_iter().map(|network| state.joined_by(network)).collect();
     match joined.len() {
         0 | 1 => Ok(()),
         _ => Err(invalid(

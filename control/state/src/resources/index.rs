@@ -240,7 +240,9 @@ impl ResourceIndex {
 fn hosts_of(resource: &Resource) -> impl Iterator<Item = (String, Option<String>, ResourceKey)> {
     let routes = resource.spec.site().into_iter().flat_map(|site| &site.routes);
     let routes = routes.map(|route| (route.host.clone(), Some(route.path.clone()), resource.key()));
-    routes.chain(Certificate::of(&resource.spec).map(|it| (it.host.clone(), None, resource.key())))
+    routes.chain(
+        Certificate::of(&resource.spec).map(|certificate| (certificate.host.clone(), None, resource.key())),
+    )
 }
 
 fn share_address(volume: &Volume) -> Option<(ResourceId, IpAddr)> {

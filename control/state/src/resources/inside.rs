@@ -80,15 +80,15 @@ pub(super) fn pair_refusal(
     }
     // Traffic for a MAC or IPv6 address is delivered by a static table, so only one port may have such an
     // address. An IPv4 address may be shared, because ARP finds its current holder.
-    let is_local =
-        address.is_some_and(|at| at.is_ipv6() && state.subnets_of(network).any(|it| it.range.contains(at)));
+    let is_local = address
+        .is_some_and(|at| at.is_ipv6() && state.subnets_of(network).any(|subnet| subnet.range.contains(at)));
     let collides = |other: &AddressPair| {
         (is_local && other.range == pair.range) || (pair.mac.is_some() && other.mac == pair.mac)
     };
     let mut others =
-        state.users_of(ResourceKey { kind: Kind::Network, id: network }).filter(|it| Some(it.id) != port);
-    let holder = others.find(|it| {
-        Port::of(&it.spec).is_some_and(|other| {
+        state.users_of(ResourceKey { kind: Kind::Network, id: network }).filter(|user| Some(user.id) != port);
+    let holder = others.find(|user| {
+        Port::of(&user.spec).is_some_and(|other| {
             other.options.address_pairs.iter().any(collides) || (other.vm.is_some() && other.mac == pair.mac)
         })
     });
@@ -115,7 +115,7 @@ pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) ->
     let refusal = |route: &StaticRoute| {
         let StaticRoute { to, via } = *route;
         let is_hop = |range: IpRange| range.contains(via) && via != range.first() && via != range.last();
-        if !connected.iter().any(|(_, it)| is_hop(it.range) && it.gateway != Some(via)) {
+        if !connected.iter().any(|(_, subnet)| is_hop(subnet.range) && subnet.gateway != Some(via)) {
             return Some(format!("the next hop of {to}, {via}, is no host in a subnet of the router"));
         }
         if to.is_ipv4() != via.is_ipv4() {

@@ -27,8 +27,8 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
     }
     if let Some(before) = draft.own::<IscsiExport>() {
         let is_same = asked.volume == before.volume
-            && asked.external.is_none_or(|it| Some(it) == before.external)
-            && asked.address.is_none_or(|it| Some(it) == before.address);
+            && asked.external.is_none_or(|external| Some(external) == before.external)
+            && asked.address.is_none_or(|address| Some(address) == before.address);
         return match is_same {
             true => Ok(IscsiExport { allow: asked.allow, ..before.clone() }),
             false => Err(invalid("volume", "and address cannot change: create another export")),
@@ -44,7 +44,11 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
 fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
     let subject = Subject::Resource(key);
-    let volume = state.resources.get(&key).filter(|it| !it.is_trashed()).and_then(|it| Volume::of(&it.spec));
+    let volume = state
+        .resources
+        .get(&key)
+        .filter(|resource| !resource.is_trashed())
+        .and_then(|resource| Volume::of(&resource.spec));
     let volume = volume.ok_or(Rejection::NotFound { subject })?;
     state.is_not_filling(id)?;
     if volume.share.is_some() {

@@ -63,7 +63,8 @@ impl<'a> Draft<'a> {
 pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<Spec, Rejection> {
     for used in spec.uses() {
         let known = state.resources.get(&used);
-        let is_usable = |it: &&Arc<Resource>| it.project.is_none() || it.project == draft.project;
+        let is_usable =
+            |resource: &&Arc<Resource>| resource.project.is_none() || resource.project == draft.project;
         known.filter(is_usable).ok_or(Rejection::NotFound { subject: Subject::Resource(used) })?;
     }
     bridged::check_user(state, &spec)?;
@@ -103,7 +104,10 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
         Spec::Port(_) => {
             let floating = state.derived.resources.floating_of.get(&resource.id);
             let whole = floating.and_then(|id| {
-                state.resources.get(&ResourceKey { kind: Kind::FloatingIp, id: *id }).map(|it| &**it)
+                state
+                    .resources
+                    .get(&ResourceKey { kind: Kind::FloatingIp, id: *id })
+                    .map(|resource| &**resource)
             });
             let forwarding = || state.forwarded_by(resource.id).map(|(floating, _)| floating).next();
             whole.or_else(forwarding).map(|floating| format!("floating ip {}", floating.name))
@@ -220,9 +224,14 @@ impl State {
                     usage.vms = usage.vms.saturating_sub(1);
                     self.compute.vms.get(&id).map(|vm| self.counts(vm))
                 }
-                Subject::Resource(key) => self.resources.get(&key).filter(|it| !it.is_trashed()).map(|it| {
-                    self.without_shared_vcpus(index::takes_of(&it.spec), index::members_of(&it.spec))
-                }),
+                Subject::Resource(key) => {
+                    self.resources.get(&key).filter(|resource| !resource.is_trashed()).map(|resource| {
+                        self.without_shared_vcpus(
+                            index::takes_of(&resource.spec),
+                            index::members_of(&resource.spec),
+                        )
+                    })
+                }
                 Subject::Image(id) if self.level >= scp_model::Level::FIFTH => {
                     let disk_mib = self.compute.images.get(&id).map_or(0, |image| self.counted_mib(image));
                     Some(Resources { disk_mib, ..Resources::default() })

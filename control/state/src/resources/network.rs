@@ -84,15 +84,16 @@ pub(super) fn router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<
 
 fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
     for (id, port) in &router.options.interfaces {
-        let subnet = state.spec_of::<Subnet>(*id).filter(|it| router.networks.contains(&it.network));
+        let subnet = state.spec_of::<Subnet>(*id).filter(|subnet| router.networks.contains(&subnet.network));
         let subnet =
             subnet.ok_or_else(|| invalid("subnets", format!("{id} is in no network of the router")))?;
         let is_usable = |id: ResourceId| {
-            let port = state.spec_of::<Port>(id).filter(|it| it.network == subnet.network && it.vm.is_none());
+            let port =
+                state.spec_of::<Port>(id).filter(|port| port.network == subnet.network && port.vm.is_none());
             let resource = state.resources.get(&ResourceKey { kind: Kind::Port, id });
             // A port that was created for a VM cannot be a router interface, because it is deleted with that
             // VM even if it is detached.
-            resource.is_some_and(|it| it.made_for.is_none())
+            resource.is_some_and(|resource| resource.made_for.is_none())
                 && !state.is_vip_port(id)
                 && !state.derived.instance_ports.contains_key(&id)
                 && port.is_some_and(|port| port.addresses.iter().any(|at| subnet.range.contains(*at)))
@@ -128,7 +129,7 @@ impl State {
         let of_network = |network: &ResourceId| {
             let is_whole = !self.subnets_by_id(*network).any(|(id, _)| is_listed(id));
             let subnets = self.subnets_by_id(*network);
-            subnets.filter(move |(id, it)| is_listed(*id) || (is_whole && !it.options.has_no_gateway))
+            subnets.filter(move |(id, subnet)| is_listed(*id) || (is_whole && !subnet.options.has_no_gateway))
         };
         router.networks.iter().flat_map(of_network).collect()
     }
@@ -136,12 +137,14 @@ impl State {
     /// Whether packets are routed from and to a subnet. Without a router, only floating IPs lead there.
     pub fn is_routed(&self, subnet: &Subnet) -> bool {
         let Some((_, router)) = self.router_of(subnet.network) else { return !subnet.options.has_no_gateway };
-        !router.options.is_disabled && self.connected_subnets(router).iter().any(|(_, it)| *it == subnet)
+        !router.options.is_disabled
+            && self.connected_subnets(router).iter().any(|(_, other)| *other == subnet)
     }
 
     /// The router that has this port as an interface.
     pub fn router_at(&self, port: ResourceId) -> Option<&Resource> {
-        self.users_of(ResourceKey { kind: Kind::Port, id: port }).find(|it| it.spec.kind() == Kind::Router)
+        self.users_of(ResourceKey { kind: Kind::Port, id: port })
+            .find(|user| user.spec.kind() == Kind::Router)
     }
 
     /// Returns the router with an added interface in the subnet, at a port's address or at the gateway's.
@@ -170,7 +173,7 @@ impl State {
         let network = self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network);
         let mut listed = router.clone();
         for (id, _) in
-            self.connected_subnets(router).into_iter().filter(|(_, it)| Some(it.network) == network)
+            self.connected_subnets(router).into_iter().filter(|(_, subnet)| Some(subnet.network) == network)
         {
             listed.options.interfaces.entry(id).or_default();
         }

@@ -34,7 +34,11 @@ impl fmt::Display for RangeConflict {
 /// The subnets of a node's mesh and API addresses; the address alone until the node has reported its interfaces.
 fn server_ranges(node: &Node) -> impl Iterator<Item = IpRange> {
     [node.profile.mesh_address.ip(), node.profile.api_address.ip()].into_iter().filter_map(|address| {
-        let reported = node.interfaces.iter().find(|it| it.address == address).map(|it| it.subnet);
+        let reported = node
+            .interfaces
+            .iter()
+            .find(|interface| interface.address == address)
+            .map(|interface| interface.subnet);
         reported.or_else(|| IpRange::new(address, 32).ok().filter(|_| address.is_ipv4()))
     })
 }
@@ -44,7 +48,8 @@ impl State {
     pub fn range_conflict(&self, range: IpRange) -> Option<RangeConflict> {
         let servers = self.nodes.values().flat_map(server_ranges).find(|other| other.overlaps(range));
         servers.map(RangeConflict::Servers).or_else(|| {
-            let (resource, spec) = self.each::<ExternalNetwork>().find(|(_, it)| it.range.overlaps(range))?;
+            let (resource, spec) =
+                self.each::<ExternalNetwork>().find(|(_, network)| network.range.overlaps(range))?;
             Some(RangeConflict::External { name: resource.name.clone(), range: spec.range })
         })
     }
@@ -59,8 +64,9 @@ impl State {
     /// Routers and tenant networks are left out.
     pub fn surroundings_of(&self, me: NodeId) -> NodeNetwork {
         let listeners =
-            || self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
-        let interfaces = self.nodes.values().flat_map(|node| &node.interfaces).map(|it| it.address);
+            || self.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
+        let interfaces =
+            self.nodes.values().flat_map(|node| &node.interfaces).map(|interface| interface.address);
         let others = || self.nodes.values().filter(|node| node.id != me);
         let uplink = |spec: &ExternalNetwork| {
             let ExternalNetwork { range, excluded: _, gateway, interface, vlan, reaches_servers } =
@@ -75,9 +81,9 @@ impl State {
                 .collect(),
             uplinks: self.each::<ExternalNetwork>().map(|(_, spec)| uplink(spec)).collect(),
             floating: self.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
-            server_addresses: listeners().map(|it| it.ip()).chain(interfaces).collect(),
+            server_addresses: listeners().map(|listener| listener.ip()).chain(interfaces).collect(),
             // These ports also cover the replication gateway, whose TCP port has the same number as the mesh's UDP port.
-            platform_ports: listeners().map(|it| it.port()).collect(),
+            platform_ports: listeners().map(|listener| listener.port()).collect(),
             ..NodeNetwork::default()
         }
     }

@@ -26,7 +26,7 @@ use crate::State;
 /// Whether a project still has this resource. Ids are made by clients, so another project may have taken the id.
 pub(crate) fn has(state: &State, project: ProjectId, kind: Kind, id: ResourceId) -> bool {
     let found = state.resources.get(&ResourceKey { kind, id });
-    found.is_some_and(|it| it.project == Some(project) && !it.is_trashed())
+    found.is_some_and(|resource| resource.project == Some(project) && !resource.is_trashed())
 }
 
 /// Clears a trash entry's references to networks and security groups that are gone.
@@ -97,7 +97,7 @@ pub(crate) fn from_backup(
 /// Copies the database addresses or the subdomain that [`from_backup`] has chosen into the newly created
 /// spec, because a create request cannot specify them.
 pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
-    let subdomain = chosen.site().and_then(|it| it.subdomain.clone());
+    let subdomain = chosen.site().and_then(|site| site.subdomain.clone());
     match (created, chosen) {
         (Spec::Database(created), Spec::Database(chosen)) => created.addresses = chosen.addresses,
         (

@@ -38,7 +38,8 @@ pub(super) fn site(
         return Err(Rejection::LimitReached { what: "routes".into(), limit: ROUTES_MAX as u64 });
     }
     access_fits(state, &asked.access)?;
-    let mut new = asked.routes.iter().filter(|route| before.is_none_or(|it| !it.routes.contains(route)));
+    let mut new =
+        asked.routes.iter().filter(|route| before.is_none_or(|before| !before.routes.contains(route)));
     new.try_for_each(|route| route_is_free(state, key, draft.project, route))?;
     let kept = before.and_then(|before| before.subdomain.clone());
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
@@ -48,8 +49,8 @@ fn access_fits(state: &State, access: &AccessRule) -> Result<(), Rejection> {
     if access.groups.len() > STAFF_GROUPS_MAX || access.networks.len() > STAFF_NETWORKS_MAX {
         return Err(message::too_many_staff_entries(STAFF_GROUPS_MAX, STAFF_NETWORKS_MAX).limit_reached());
     }
-    let is_name = |it: &String| {
-        (1..=GROUP_BYTES_MAX).contains(&it.len()) && !it.contains(|c: char| c.is_control() || c == '|')
+    let is_name = |name: &String| {
+        (1..=GROUP_BYTES_MAX).contains(&name.len()) && !name.contains(|c: char| c.is_control() || c == '|')
     };
     if !access.groups.iter().all(is_name) {
         return Err(message::staff_group_invalid(GROUP_BYTES_MAX).invalid("staff_only"));
@@ -166,7 +167,7 @@ pub(super) fn certificate(
     if texts.chain(asked.failure.iter().map(|(_, why)| why)).any(|text| text.len() > MESSAGE_BYTES_MAX) {
         return Err(invalid("challenge", format!("has more than {MESSAGE_BYTES_MAX} bytes")));
     }
-    asked.issued.iter().try_for_each(|it| issued_fits(state, it))?;
+    asked.issued.iter().try_for_each(|issued| issued_fits(state, issued))?;
     Ok(asked)
 }
 
@@ -258,13 +259,13 @@ fn monitor_fits(monitor: &Monitor) -> Result<(), Rejection> {
     const SECONDS_MAX: u16 = 3600;
     const CHECKS_MAX: u8 = 10;
     const STATUSES_BYTES_MAX: usize = 64;
-    if ![monitor.interval_s, monitor.timeout_s].iter().all(|it| (1..=SECONDS_MAX).contains(it)) {
+    if ![monitor.interval_s, monitor.timeout_s].iter().all(|seconds| (1..=SECONDS_MAX).contains(seconds)) {
         return Err(invalid(
             "monitor",
             format!("its interval and timeout are from 1 to {SECONDS_MAX} seconds"),
         ));
     }
-    if ![monitor.rise, monitor.fall].iter().all(|it| (1..=CHECKS_MAX).contains(it)) {
+    if ![monitor.rise, monitor.fall].iter().all(|checks| (1..=CHECKS_MAX).contains(checks)) {
         return Err(invalid("monitor", format!("its numbers of checks in a row are from 1 to {CHECKS_MAX}")));
     }
     if monitor.statuses.len() > STATUSES_BYTES_MAX || monitor.status_ranges().is_none() {
@@ -275,7 +276,8 @@ fn monitor_fits(monitor: &Monitor) -> Result<(), Rejection> {
 
 /// Whether the platform or a load balancer listens on this TCP port of the servers.
 pub(super) fn is_port_taken(state: &State, port: u16) -> bool {
-    let mut nodes = state.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
+    let mut nodes =
+        state.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
     port == 0
         || nodes.any(|address| address.port() == port)
         || state.each::<LoadBalancer>().any(|(_, other)| other.front == Front::Tcp(Some(port)))

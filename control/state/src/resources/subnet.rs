@@ -127,10 +127,10 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
             });
         }
     }
-    if let Some(server) = options.dns_servers.iter().find(|it| it.is_ipv4() != range.is_ipv4()) {
+    if let Some(server) = options.dns_servers.iter().find(|server| server.is_ipv4() != range.is_ipv4()) {
         return Err(invalid("dns_servers", format!("{server} is of another address family than {range}")));
     }
-    if options.routes.iter().any(|it| !(range.is_ipv4() && it.to.is_ipv4() && it.via.is_ipv4())) {
+    if options.routes.iter().any(|route| !(range.is_ipv4() && route.to.is_ipv4() && route.via.is_ipv4())) {
         return Err(invalid("routes", "DHCP delivers host routes for IPv4 only"));
     }
     let hosts = AddressPool::hosts_of(*range).expect("a subnet has addresses for hosts");

@@ -168,15 +168,16 @@ impl State {
         }
         let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
         let is_inside = own.is_some() || to == METADATA;
-        let routed = self.ports_of(from).find_map(|(port, it)| Some((port, self.route_to(it.network, to)?)));
-        let local = self.ports_of(from).find(|(_, it)| self.subnet_with(it.network, to).is_some());
+        let routed =
+            self.ports_of(from).find_map(|(port, spec)| Some((port, self.route_to(spec.network, to)?)));
+        let local = self.ports_of(from).find(|(_, spec)| self.subnet_with(spec.network, to).is_some());
         let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port));
         let sender = sender.or(self.way_out(from).map(|(port, _)| port).filter(|_| !is_inside));
         // Egress rules do not apply to the router's DHCP and DNS.
         let is_exempt = own.is_some_and(|subnet| subnet.gateway == Some(to))
             && matches!(payload, Payload::Tcp(53) | Payload::Udp(53 | 67 | 547));
         if let Some(stopped) =
-            sender.filter(|_| !is_exempt).and_then(|it| self.stopped_at(it.id, to, payload))
+            sender.filter(|_| !is_exempt).and_then(|port| self.stopped_at(port.id, to, payload))
         {
             return stopped;
         }
@@ -255,7 +256,8 @@ impl State {
 
     /// Whether a port passes no traffic.
     pub fn is_port_disabled(&self, port: &Port) -> bool {
-        port.options.is_disabled || self.spec_of::<Network>(port.network).is_some_and(|it| it.is_disabled)
+        port.options.is_disabled
+            || self.spec_of::<Network>(port.network).is_some_and(|network| network.is_disabled)
     }
 
     /// The reason, other than a firewall rule, why no traffic passes between a port and an address.
@@ -266,7 +268,7 @@ impl State {
         let subnets = port.addresses.iter().filter(|own| own.is_ipv4() == other.is_ipv4());
         let subnets: Vec<_> =
             subnets.filter_map(|own| Some((*own, self.subnet_with(port.network, *own)?))).collect();
-        let passes = subnets.iter().any(|(_, it)| it.range.contains(other) || self.is_routed(it));
+        let passes = subnets.iter().any(|(_, subnet)| subnet.range.contains(other) || self.is_routed(subnet));
         subnets.first().filter(|_| !passes).map(|(own, _)| NoWay::Unrouted(*own))
     }
 
@@ -284,16 +286,19 @@ impl State {
 
     /// Whether the router itself has this address, in `subnet` if given, and accepts the packet.
     fn router_answers(&self, subnet: Option<&Subnet>, to: IpAddr, payload: Payload) -> bool {
-        let is_there =
-            |it: &&Database| it.network == subnet.map(|it| it.network) && it.addresses.contains(&to);
+        let is_there = |database: &&Database| {
+            database.network == subnet.map(|subnet| subnet.network) && database.addresses.contains(&to)
+        };
         let database = self.each::<Database>().map(|(_, database)| database).find(is_there);
-        let is_own = to == METADATA || database.is_some() || subnet.is_some_and(|it| it.gateway == Some(to));
+        let is_own =
+            to == METADATA || database.is_some() || subnet.is_some_and(|subnet| subnet.gateway == Some(to));
         is_own
             && match payload {
                 Payload::Icmp | Payload::Tcp(53) | Payload::Udp(53 | 67 | 547) => true,
                 Payload::Tcp(port) => {
                     let first = database.map(|database| database.engine.port());
-                    (to, port) == (METADATA, 80) || first.is_some_and(|it| (it..=it + 1).contains(&port))
+                    (to, port) == (METADATA, 80)
+                        || first.is_some_and(|first| (first..=first + 1).contains(&port))
                 }
                 Payload::Udp(_) | Payload::Other => false,
             }
@@ -305,7 +310,7 @@ impl State {
             let senders = self.ports_of(from).filter(|(_, sender)| joined.contains(&sender.network));
             // Choose a source address of a family that the receiver also has.
             let mut addresses =
-                senders.flat_map(|(sender, it)| it.addresses.iter().map(|at| (sender.id, *at)));
+                senders.flat_map(|(sender, spec)| spec.addresses.iter().map(|at| (sender.id, *at)));
             let ends = addresses.find_map(|(sender, from)| {
                 Some((sender, from, *spec.addresses.iter().find(|own| own.is_ipv4() == from.is_ipv4())?))
             });
@@ -335,8 +340,10 @@ impl State {
         let bridged = self.bridged_port(from).filter(|_| self.way_out(from).is_none());
         let sender = self.way_out(from).map(|(port, _)| port).or(bridged.map(|(port, _, _)| port));
         let Some(sender) = sender else { return Trace::NoWay(NoWay::Enclosed(from)) };
-        let forwarded =
-            || self.forwarded_by(port.id).find_map(|(it, _)| self.spec_of::<FloatingIp>(it.id)?.address);
+        let forwarded = || {
+            self.forwarded_by(port.id)
+                .find_map(|(resource, _)| self.spec_of::<FloatingIp>(resource.id)?.address)
+        };
         let public = self.floating_address_of(port.id).or_else(forwarded);
         if let Some(stopped) = public.and_then(|to| self.stopped_at(sender.id, to.into(), payload)) {
             return stopped;
@@ -353,7 +360,8 @@ impl State {
     /// The VM's port that receives this packet when it is sent to one of the VM's floating IPs.
     fn public_port(&self, vm: VmId, payload: Payload) -> Option<(&Resource, &Port)> {
         self.ports_of(vm).find(|(port, _)| {
-            let mut forwards = self.forwarded_by(port.id).map(|(_, it)| (it.protocol, it.to_number));
+            let mut forwards =
+                self.forwarded_by(port.id).map(|(_, forward)| (forward.protocol, forward.to_number));
             self.derived.resources.floating_of.contains_key(&port.id)
                 || forwards.any(|to| payload.forwardable() == Some(to))
         })

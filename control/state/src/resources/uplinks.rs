@@ -41,9 +41,15 @@ impl State {
     /// Whether a database, a VIP port, or a router with forwarded ports, has a floating IP in an external network.
     pub(super) fn is_entered_from(&self, to: ResourceId, external: ResourceId) -> bool {
         match self.spec_of::<Database>(to) {
-            Some(database) => database.outside.as_ref().is_some_and(|it| it.external == Some(external)),
-            None if self.is_vip_port(to) => self.floating_ip_at(to).is_some_and(|it| it.external == external),
-            None => self.forwarding().any(|(joined, _, it)| joined.id == to && it.external == external),
+            Some(database) => {
+                database.outside.as_ref().is_some_and(|outside| outside.external == Some(external))
+            }
+            None if self.is_vip_port(to) => {
+                self.floating_ip_at(to).is_some_and(|floating_ip| floating_ip.external == external)
+            }
+            None => self
+                .forwarding()
+                .any(|(joined, _, floating)| joined.id == to && floating.external == external),
         }
     }
 }

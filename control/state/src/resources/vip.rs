@@ -31,7 +31,8 @@ pub(super) fn front(state: &State, id: ResourceId, front: PrivateFront) -> Resul
         && !state.derived.instance_ports.contains_key(&id)
         && state.router_at(id).is_none()
         && state.forwarded_by(id).next().is_none();
-    let port = Port::of(&resource.spec).filter(|it| is_unused && is_plain(it) && it.network == front.network);
+    let port =
+        Port::of(&resource.spec).filter(|port| is_unused && is_plain(port) && port.network == front.network);
     match port.and_then(|port| port.addresses.first()) {
         Some(IpAddr::V4(address)) => Ok(PrivateFront { address: Some(*address), ..front }),
         Some(IpAddr::V6(_)) | None => Err(message::vip_port_unfit(&resource.name).invalid("vip_port")),
@@ -41,7 +42,10 @@ pub(super) fn front(state: &State, id: ResourceId, front: PrivateFront) -> Resul
 /// Refuses a TCP port that another load balancer has at the same VIP port.
 pub(super) fn check_listener(state: &State, id: ResourceId, new: &LoadBalancer) -> Result<(), Rejection> {
     let Some((vip, port)) = new.vip_port().zip(new.private_port()) else { return Ok(()) };
-    match state.balancers_at(vip).find(|(it, other)| it.id != id && other.private_port() == Some(port)) {
+    match state
+        .balancers_at(vip)
+        .find(|(resource, other)| resource.id != id && other.private_port() == Some(port))
+    {
         Some((other, _)) => Err(message::listener_port_taken(port, &other.name).invalid("port")),
         None => Ok(()),
     }
@@ -61,7 +65,7 @@ impl State {
     /// The load balancers that have this VIP port.
     pub fn balancers_at(&self, port: ResourceId) -> impl Iterator<Item = (&Resource, &LoadBalancer)> {
         let users = self.users_of(ResourceKey { kind: Kind::Port, id: port });
-        users.filter_map(|it| Some((it, LoadBalancer::of(&it.spec)?)))
+        users.filter_map(|user| Some((user, LoadBalancer::of(&user.spec)?)))
     }
 
     pub fn is_vip_port(&self, port: ResourceId) -> bool {
@@ -81,7 +85,8 @@ impl State {
 
     /// Whether a data policy keeps a node's router from serving a load balancer of this port.
     pub(super) fn is_vip_banned(&self, port: ResourceId, node: &Node) -> bool {
-        let mut members = self.balancers_at(port).flat_map(|(it, balancer)| self.balanced_vms(it, balancer));
+        let mut members =
+            self.balancers_at(port).flat_map(|(resource, balancer)| self.balanced_vms(resource, balancer));
         members.any(|vm| feasibility::ban(self, Holding::Unit(Unit::Vm(vm.id)), node).is_some())
     }
 }

@@ -83,7 +83,9 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     super::beside_trash(state, |state| has_room_to_grow(state, draft.id, disk_mib))?;
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
     let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
-    if before.is_some_and(|it| *it != Volume { replicas: it.replicas, limits: it.limits, ..volume }) {
+    if before.is_some_and(|before| {
+        *before != Volume { replicas: before.replicas, limits: before.limits, ..volume }
+    }) {
         state.is_not_filling(draft.id)?;
     }
     Ok(volume)
@@ -116,8 +118,9 @@ pub(crate) fn is_idle(state: &State, id: ResourceId, volume: &Volume) -> Result<
 
 fn has_no_running_app(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
-    let is_running =
-        |user: &&Resource| state.apps.statuses.get(&user.id).is_some_and(|it| !it.instances.is_empty());
+    let is_running = |user: &&Resource| {
+        state.apps.statuses.get(&user.id).is_some_and(|status| !status.instances.is_empty())
+    };
     let Some(Resource { name, .. }) = state.users_of(key).find(is_running) else { return Ok(()) };
     let by = format!("app {name}, which runs: scpctl app stop {name} --wait");
     Err(Rejection::InUse { subject: Subject::Resource(key), by })

@@ -50,15 +50,21 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(state.apps.statuses.iter().map(|(id, status)| RowOf::App(*id, status))),
         Box::new(state.apps.router_node.map(RowOf::RouterNode).into_iter()),
         Box::new(state.apps.roots.iter().map(|(root, built)| RowOf::Root(root, built))),
-        Box::new(state.operations.all().map(|it| RowOf::Operation(it))),
+        Box::new(state.operations.all().map(|operation| RowOf::Operation(operation))),
         Box::new(state.compute.nesting.iter().copied().map(RowOf::Nesting)),
         Box::new(state.residency.projects.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
         Box::new(
             state.residency.data_classes.iter().map(|(subject, class)| RowOf::DataClass(*subject, *class)),
         ),
         Box::new(state.tenancy.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
-        Box::new(state.tenancy.annotations.iter().map(|(subject, it)| RowOf::Annotations(*subject, it))),
-        Box::new(state.tenancy.directory.iter().map(|(key, it)| RowOf::Directory(key, it))),
+        Box::new(
+            state
+                .tenancy
+                .annotations
+                .iter()
+                .map(|(subject, annotations)| RowOf::Annotations(*subject, annotations)),
+        ),
+        Box::new(state.tenancy.directory.iter().map(|(key, stored)| RowOf::Directory(key, stored))),
         Box::new(state.compute.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
         Box::new(state.compute.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
         Box::new(
@@ -73,7 +79,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
         Box::new(register_rows(&state.residency).chain(tenancy_rows(&state.tenancy))),
-        Box::new(state.backups.rows().map(|it| RowOf::Backups(Box::new(it)))),
+        Box::new(state.backups.rows().map(|row| RowOf::Backups(Box::new(row)))),
         Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),

@@ -59,7 +59,7 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
     };
     has_problems() == Some(true)
         && rustix::fs::statvfs(&paths.data)
-            .is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= FREE_BYTES_MIN)
+            .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
 }
 
 /// Mounts a writable view of `lower`, whose top directory belongs to `owner`.

@@ -96,7 +96,7 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
         if !roots.has(&list) {
             let _ = roots.write(list, volumes, 0o644);
         }
-        if !roots.read(CURRENT).is_ok_and(|it| it == name) {
+        if !roots.read(CURRENT).is_ok_and(|current| current == name) {
             roots.write(CURRENT, name, 0o644)?;
         }
     }
@@ -121,7 +121,7 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
     let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
     let mount = |paths: Paths| {
         let overlay = File::open(paths.disk().join(format!("kept-{name}"))).ok()?;
-        let is_mounted = overlay.metadata().ok().map(|it| it.dev()) != device(paths.disk());
+        let is_mounted = overlay.metadata().ok().map(|metadata| metadata.dev()) != device(paths.disk());
         (is_mounted && device(paths.local_share()) == share).then_some(overlay)
     };
     let mut all = Vec::new();
@@ -137,8 +137,9 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
 fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
     // An import restores neither file owners nor overlay whiteouts, so an imported root directory cannot be
     // reused. Rename it, as if it belonged to another image.
-    if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|it| it.uid() != 0) {
-        let unused = (1..).map(|number| format!("{name}-imported-{number}")).find(|it| !roots.has(it));
+    if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|metadata| metadata.uid() != 0) {
+        let unused =
+            (1..).map(|number| format!("{name}-imported-{number}")).find(|candidate| !roots.has(candidate));
         let unused = unused.expect("there are more numbers than directories");
         let ((_dir, from), (_same, to)) = (roots.entry(name)?, roots.entry(unused)?);
         fs::rename(from, to)?;

@@ -130,7 +130,10 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let root = Tree::rooted(&root_dir, None)?;
     let stated_user = image.as_ref().and_then(|image| image.user.as_deref()).unwrap_or_default();
     let account = (content == Content::OwnedImage).then(|| Account::find(&root, stated_user)).transpose()?;
-    let own = Tree::rooted(&root_dir, Some(spec.first_id + account.as_ref().map_or(USER, |it| it.user.uid)))?;
+    let own = Tree::rooted(
+        &root_dir,
+        Some(spec.first_id + account.as_ref().map_or(USER, |account| account.user.uid)),
+    )?;
     // An image's root user may change the image's system directories.
     let administrator = account.as_ref().map(|_| spec.first_id);
     let system = Tree::rooted(&root_dir, administrator)?;
@@ -162,7 +165,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
         platform,
         binds,
         image,
-        root_env: root_image.flatten().and_then(|it| it.env).unwrap_or_default(),
+        root_env: root_image.flatten().and_then(|config| config.env).unwrap_or_default(),
         account,
         package: code.join("tree"),
         code_dir,
@@ -208,8 +211,8 @@ pub(crate) fn hosts(spec: &Spec) -> String {
     for host in spec.order.hosts.iter().filter(is_name).filter(|host| *host != "localhost") {
         hosts += &format!("{} {host}\n", relay.unwrap_or(OWN_ADDRESS));
     }
-    let former = spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name);
-    for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
+    let former = spec.order.databases.values().flat_map(|binding| &binding.former_hosts).filter(is_name);
+    for host in former.filter(|host| host.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
     }
     // The bridge has these names for the services of a Compose file.
@@ -217,10 +220,13 @@ pub(crate) fn hosts(spec: &Spec) -> String {
         hosts.extend(spec.order.program.database_hosts.iter().map(|host| format!("127.0.0.1 {host}\n")));
     }
     // Add the entries of a Compose file's `extra_hosts`.
-    let extra =
-        spec.order.service.as_ref().and_then(|it| spec.order.env.get(&format!("{it}/SCP_EXTRA_HOSTS")));
+    let extra = spec
+        .order
+        .service
+        .as_ref()
+        .and_then(|service| spec.order.env.get(&format!("{service}/SCP_EXTRA_HOSTS")));
     for (host, address) in
-        extra.into_iter().flat_map(|it| it.split_whitespace()).filter_map(|it| it.split_once('='))
+        extra.into_iter().flat_map(|hosts| hosts.split_whitespace()).filter_map(|word| word.split_once('='))
     {
         hosts += &format!("{address} {host}\n");
     }
@@ -234,7 +240,7 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
         // If the sandbox has its own DNS server, list no other: musl queries all servers concurrently, and
         // takes the first answer.
         let servers = card.addresses.iter().filter(|_| own.is_none());
-        resolver.extend(servers.map(|it| format!("nameserver {}\n", it.gateway)));
+        resolver.extend(servers.map(|server| format!("nameserver {}\n", server.gateway)));
         resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
     }
     let switch = "passwd: files\ngroup: files\nhosts: files dns\n";
@@ -278,7 +284,7 @@ pub(crate) fn is_temporary(path: &Path) -> bool {
 impl Filesystem {
     /// The user whose processes run in this file system.
     pub(crate) fn user(&self) -> User {
-        self.account.as_ref().map(|it| it.user.clone()).unwrap_or_default()
+        self.account.as_ref().map(|account| account.user.clone()).unwrap_or_default()
     }
 
     /// Creates a directory that the instance's spec names, and returns its path relative to the root, with
@@ -296,7 +302,10 @@ impl Filesystem {
         let real = fs::read_link(through(&dir))?;
         let real = real.strip_prefix(fs::canonicalize(root)?).map_err(io::Error::other)?;
         let bound = self.binds.iter().map(|bind| bind.to.trim_start_matches('/'));
-        match bound.chain(RESERVED).find(|it| real.starts_with(it) || Path::new(it).starts_with(real)) {
+        match bound
+            .chain(RESERVED)
+            .find(|reserved| real.starts_with(reserved) || Path::new(reserved).starts_with(real))
+        {
             Some(reserved) => {
                 Err(io::Error::other(format!("the platform provides /{reserved}; choose another path")))
             }
@@ -321,15 +330,16 @@ impl Filesystem {
     /// the root can block.
     pub(crate) async fn mount_shares(&self, spec: &Spec, mounts: &[Mount]) -> io::Result<Vec<PathBuf>> {
         let (mut jobs, User { uid, gid, .. }) = (Vec::new(), self.user());
-        for it in mounts {
+        for mount in mounts {
             let path = self
-                .directory(spec, &it.path)
-                .context(format_args!("cannot mount a share at {}", it.path))?;
-            let share =
-                spec.share_dir(it.share).context(format_args!("cannot mount a share at {}", it.path))?;
+                .directory(spec, &mount.path)
+                .context(format_args!("cannot mount a share at {}", mount.path))?;
+            let share = spec
+                .share_dir(mount.share)
+                .context(format_args!("cannot mount a share at {}", mount.path))?;
             // Open the directory with the share's initial contents now, because mounting the share over it hides its files.
             let seed = self.root.dir(&path)?;
-            let keeps_owners = self.account.is_some() && spec.order.local_share() == Some(it.share);
+            let keeps_owners = self.account.is_some() && spec.order.local_share() == Some(mount.share);
             // Transfer the share's files to the image's user, unless that is the root user, who can write
             // them anyway and may have given files to user 1000 on purpose.
             let has_heir = keeps_owners && ![0, USER].contains(&uid);
@@ -337,7 +347,7 @@ impl Filesystem {
                 keeps_owners,
                 heir: has_heir.then_some((spec.first_id + uid, spec.first_id + gid)),
                 share,
-                directory: it.directory.clone(),
+                directory: mount.directory.clone(),
                 root: spec.paths().root(),
                 path,
                 seed: format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&seed))

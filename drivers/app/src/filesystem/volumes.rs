@@ -58,7 +58,7 @@ struct Usage {
 }
 
 fn is_reserved(path: &Path) -> bool {
-    RESERVED.iter().any(|it| path.starts_with(it) || Path::new(it).starts_with(path))
+    RESERVED.iter().any(|reserved| path.starts_with(reserved) || Path::new(reserved).starts_with(path))
 }
 
 /// The mounts, keyed by target relative to the root. A directory precedes the mounts below it.
@@ -109,13 +109,17 @@ fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
 pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
     let (usages, paths) = (usages(spec, bundle)?, spec.paths());
     let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
-    let is_empty = |dir: &File| fs::read_dir(through(dir)).is_ok_and(|mut it| it.next().is_none());
-    let sources: BTreeSet<&PathBuf> = usages.iter().map(|it| &it.source).collect();
+    let is_empty = |dir: &File| fs::read_dir(through(dir)).is_ok_and(|mut entries| entries.next().is_none());
+    let sources: BTreeSet<&PathBuf> = usages.iter().map(|usage| &usage.source).collect();
     for source in sources {
-        let seeds = usages.iter().filter(|it| it.source == *source).filter_map(|it| it.seed.as_ref());
+        let seeds =
+            usages.iter().filter(|usage| usage.source == *source).filter_map(|usage| usage.seed.as_ref());
         let seed = seeds.min_by_key(|dir| is_empty(dir));
-        let writers: BTreeSet<(u32, u32)> =
-            usages.iter().filter(|it| it.source.starts_with(source)).filter_map(|it| it.writer).collect();
+        let writers: BTreeSet<(u32, u32)> = usages
+            .iter()
+            .filter(|usage| usage.source.starts_with(source))
+            .filter_map(|usage| usage.writer)
+            .collect();
         // If only one user writes to the volume, transfer its files to that user. The root user is exempt,
         // because it may have given files to user 1000 on purpose.
         let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
@@ -143,7 +147,7 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
     let (mut mounts, mut read_only) = (mounts_of(name, service, image)?, Vec::new());
     let (all, source) = (relative(VOLUMES_DIR)?, PathBuf::from(directory_of(VOLUMES_DIR)));
-    let is_free = root.list(&all).is_empty() && !mounts.keys().any(|it| it.starts_with(&all));
+    let is_free = root.list(&all).is_empty() && !mounts.keys().any(|mounted| mounted.starts_with(&all));
     if matches!(order.work, Work::Terminal { .. }) && is_free && share.has(&source) {
         mounts.insert(all, Mount { source: Some(source), is_seeded: false, is_read_only: false });
     }
@@ -181,7 +185,7 @@ fn remove_other_mount_point(root: &Tree, target: &Path, is_file: bool) {
 
 /// Mounts `source` at `target`, or else a tmpfs, which counts as the service's memory. Returns the new mount.
 fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::Result<File> {
-    let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|it| it.is_file());
+    let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|metadata| metadata.is_file());
     remove_other_mount_point(root, target, is_file);
     if is_file && !root.has(target) {
         let (_dir, entry) = root.entry(target)?;

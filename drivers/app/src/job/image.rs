@@ -55,7 +55,7 @@ impl ImageConfig {
     /// Applies a service's settings, as Compose does.
     pub(crate) fn overridden_by(mut self, service: Service) -> Self {
         if let Some(entrypoint) = service.entrypoint {
-            (self.entrypoint, self.cmd) = (Some(entrypoint).filter(|it| *it != [""]), None);
+            (self.entrypoint, self.cmd) = (Some(entrypoint).filter(|words| *words != [""]), None);
         }
         self.cmd = service.command.or(self.cmd);
         self.user = service.user.or(self.user);
@@ -64,7 +64,7 @@ impl ImageConfig {
         let (stated, own) = (service.check, self.healthcheck.unwrap_or_default());
         let time = |ms: u32, own_ns: i64| if ms == 0 { own_ns } else { i64::from(ms) * 1_000_000 };
         self.healthcheck = Some(Healthcheck {
-            test: Some(stated.test).filter(|it| !it.is_empty()).or(own.test),
+            test: Some(stated.test).filter(|test| !test.is_empty()).or(own.test),
             interval: time(stated.interval_ms, own.interval),
             timeout: time(stated.timeout_ms, own.timeout),
             start_period: time(stated.start_period_ms, own.start_period),
@@ -151,7 +151,9 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
                 layers: document.layers.iter().map(Descriptor::path).collect(),
             });
         }
-        let fits = |it: &&Descriptor| it.platform.as_ref().is_none_or(|it| it.architecture == architecture());
+        let fits = |descriptor: &&Descriptor| {
+            descriptor.platform.as_ref().is_none_or(|platform| platform.architecture == architecture())
+        };
         let Some(next) = document.manifests.iter().find(fits) else { break };
         document = parse(layout, &next.path())?;
     }
@@ -162,7 +164,7 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
 pub(crate) fn describe(layout: &Tree) -> io::Result<(Parts, ImageConfig)> {
     let parts = parts(layout)?;
     let ConfigFile { architecture: built_for, config } = parse(layout, &parts.config)?;
-    if let Some(other) = built_for.filter(|it| it != architecture()) {
+    if let Some(other) = built_for.filter(|built_for| built_for != architecture()) {
         let own = architecture();
         return Err(io::Error::other(format!("it was built for {other}; build it for linux/{own}")));
     }

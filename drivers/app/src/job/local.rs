@@ -32,7 +32,7 @@ pub(crate) struct AttachShare {
 
 impl AttachShare {
     pub(super) fn run(&self) -> io::Result<()> {
-        let enter = |it: &File| move_into_link_name_space(it.as_fd(), Some(LinkNameSpaceType::Mount));
+        let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Mount));
         let (own, servers) =
             (File::open("/proc/self/ns/mnt")?, File::open(format!("/proc/{}/ns/mnt", self.server))?);
         let (at, users) = (File::open(&self.at)?, user_namespace(&id_map(self.share.owner, self.first_id))?);

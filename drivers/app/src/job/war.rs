@@ -92,7 +92,7 @@ impl Votes {
         let names = |api: &str| {
             ["/servlet", ".servlet", "/ws/rs", "/faces", ".faces"]
                 .iter()
-                .any(|it| text.contains(&format!("{api}{it}")))
+                .any(|suffix| text.contains(&format!("{api}{suffix}")))
         };
         self.javax += u64::from(names("javax"));
         self.jakarta += u64::from(names("jakarta"));

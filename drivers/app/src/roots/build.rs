@@ -48,7 +48,7 @@ const ENTER: &str = r#"umask 022 && mount --bind "$1" /tmp && cd /tmp && shift &
 pub fn can_build_roots() -> bool {
     ["/usr/bin/mmdebstrap", "/usr/share/keyrings/debian-archive-keyring.gpg"]
         .iter()
-        .all(|it| Path::new(it).exists())
+        .all(|path| Path::new(path).exists())
 }
 
 /// One build of a root file system. A node runs one build at a time.
@@ -88,8 +88,9 @@ async fn proxy_options(mirror: Option<&str>) -> io::Result<(Vec<String>, Option<
     let mirror = mirror.and_then(|url| Url::parse(url).ok());
     let domain = mirror.as_ref().and_then(Url::host_str).unwrap_or("debian.org");
     let forwarder = proxy.serves(domain).then(|| Loopback::for_domain(proxy, domain)).transpose()?;
-    let url =
-        forwarder.as_ref().map_or_else(|| "DIRECT".to_owned(), |it| format!("http://127.0.0.1:{}", it.port));
+    let url = forwarder
+        .as_ref()
+        .map_or_else(|| "DIRECT".to_owned(), |forwarder| format!("http://127.0.0.1:{}", forwarder.port));
     let mut options = NAMES.map(|name| format!("{name} \"{url}\";")).to_vec();
     options.push("Acquire::http::Pipeline-Depth \"0\";".to_owned());
     Ok((options, forwarder))
@@ -200,5 +201,5 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
 /// the command.
 fn is_cause(line: &str) -> bool {
     (line.starts_with("E: ") || line.starts_with("dpkg: error"))
-        && !["failed: ", "Some index files", "mmdebstrap failed"].iter().any(|it| line.contains(it))
+        && !["failed: ", "Some index files", "mmdebstrap failed"].iter().any(|phrase| line.contains(phrase))
 }

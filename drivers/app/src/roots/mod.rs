@@ -31,7 +31,8 @@ impl Instances {
         let outdated = self.keys()?.into_iter().filter(|key| {
             let paths = self.config.instance(*key);
             let all = paths.services().unwrap_or_default().into_iter().chain([paths]);
-            let mut groups = all.filter_map(|it| Group::of(it.sandboxes.find(&it.sandbox)?).ok());
+            let mut groups =
+                all.filter_map(|service| Group::of(service.sandboxes.find(&service.sandbox)?).ok());
             groups.any(|group| group.processes().into_iter().any(scp_host::replaced::is_used_by))
         });
         Ok(outdated.map(|key| key.epoch).collect())

@@ -43,7 +43,7 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     text += &format!(
         "LimitRequestLine {HEADER_BYTES_MAX}\nLimitRequestFieldSize {HEADER_BYTES_MAX}\nLimitRequestFields {HEADERS_MAX}\n"
     );
-    if let Some(file) = order.program.serving.as_ref().and_then(|it| it.login_file.as_ref()) {
+    if let Some(file) = order.program.serving.as_ref().and_then(|serving| serving.login_file.as_ref()) {
         // This login is required in addition to any access rules of individual directories.
         text += &format!(
             "<Location />\n  AuthType Basic\n  AuthName Restricted\n  AuthUserFile {}\n  AuthMerging And\n  Satisfy All\n  \
@@ -141,7 +141,7 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
     let (prefix, program) = (&site.prefix, &site.spec.order.program);
     // Use no `Alias`, so that DOCUMENT_ROOT followed by a URL's path is the file's path.
     let is_in_place = prefix.is_empty() || program.serving.is_some() && program.runtime == Runtime::Php;
-    let parent = documents.strip_suffix(prefix.as_str()).filter(|it| is_in_place && !it.is_empty());
+    let parent = documents.strip_suffix(prefix.as_str()).filter(|rest| is_in_place && !rest.is_empty());
     let top = parent.map_or_else(|| format!("{PLATFORM_DIR}/www"), str::to_owned);
     let served = format!("{top}{prefix}");
     let mut text = format!("DocumentRoot {}\n", quoted(&top));
@@ -163,12 +163,12 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
     {
         text += &format!("  FallbackResource {}\n", quoted(&format!("{prefix}/index.php")));
     }
-    if let Some(page) = program.serving.as_ref().and_then(|it| it.fallback_page.as_ref()) {
+    if let Some(page) = program.serving.as_ref().and_then(|serving| serving.fallback_page.as_ref()) {
         text += &format!("  FallbackResource {}\n", quoted(&format!("{prefix}{}", url_path(page)?)));
     }
     text += "</Directory>\n";
-    for it in &site.static_dirs {
-        let (url, dir) = (quoted(&format!("{}/", it.url)), quoted(&format!("{}/", it.dir)));
+    for static_dir in &site.static_dirs {
+        let (url, dir) = (quoted(&format!("{}/", static_dir.url)), quoted(&format!("{}/", static_dir.dir)));
         text += &format!(
             "Alias {url} {dir}\n<Directory {dir}>\n  Require all granted\n  FallbackResource disabled\n  \
              <FilesMatch \"\\.(php|phtml)$\">\n    Require all denied\n  </FilesMatch>\n</Directory>\n"
@@ -186,8 +186,10 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
     }
 
     let mut all = vec![ServedDir { served, dir: documents.to_owned() }];
-    all.extend(site.static_dirs.iter().map(|it| ServedDir { served: it.dir.clone(), dir: it.dir.clone() }));
-    text.extend(all.iter().map(|it| private::apache(&serving, &it.served, &it.dir)));
+    all.extend(
+        site.static_dirs.iter().map(|dir| ServedDir { served: dir.dir.clone(), dir: dir.dir.clone() }),
+    );
+    text.extend(all.iter().map(|dir| private::apache(&serving, &dir.served, &dir.dir)));
     Ok((text, all))
 }
 
@@ -208,7 +210,7 @@ fn php_section(directory: &str, settings: &BTreeMap<String, String>) -> String {
 /// is no `.htaccess`; other sites expect a 404. It also applies to WordPress, which writes its `.htaccess` on
 /// one instance only.
 fn has_front_controller(names: &[String]) -> bool {
-    let has = |name: &str| names.iter().any(|it| it == name);
+    let has = |name: &str| names.iter().any(|other| other == name);
     let is_alone = names.iter().filter(|name| name.ends_with(".php")).count() == 1;
     has("index.php") && (is_alone && !has(".htaccess") || has("wp-blog-header.php"))
 }

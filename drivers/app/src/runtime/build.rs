@@ -98,7 +98,7 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         launch
             .process
             .arguments
-            .extend(program.images().into_iter().flat_map(|it| [it.to_owned(), image_dir(it)]));
+            .extend(program.images().into_iter().flat_map(|image| [image.to_owned(), image_dir(image)]));
     }
     Ok(())
 }

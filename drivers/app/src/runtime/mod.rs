@@ -158,7 +158,7 @@ fn static_dirs(program: &Program, prefix: &str, code_dir: &str) -> io::Result<Ve
         let dir = format!("/{}", relative(std::path::Path::new(code_dir).join(dir))?.display());
         dirs.push(StaticDir { url: if has_prefix { url } else { format!("{prefix}{url}") }, dir });
     }
-    dirs.sort_by_key(|it| std::cmp::Reverse(it.url.len()));
+    dirs.sort_by_key(|dir| std::cmp::Reverse(dir.url.len()));
     Ok(dirs)
 }
 
@@ -243,7 +243,7 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
     let mut strips_prefix = true;
     launch.process.arguments = match (program.runtime, command) {
         (Runtime::Static | Runtime::Php, None) => return apache::prepare(site, launch),
-        _ if program.serving.as_ref().is_some_and(|it| it.login_file.is_some()) => {
+        _ if program.serving.as_ref().is_some_and(|serving| serving.login_file.is_some()) => {
             return Err(io::Error::other(
                 "only Apache can require the logins of a file; push it without a command",
             ));
@@ -261,7 +261,8 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
             ));
         }
         (runtime, Some(command)) => {
-            strips_prefix = runtime != Runtime::Python || ASGI_SERVERS.iter().any(|it| command.contains(it));
+            strips_prefix =
+                runtime != Runtime::Python || ASGI_SERVERS.iter().any(|server| command.contains(server));
             shell(command)
         }
     };

@@ -58,7 +58,7 @@ pub(super) fn apache(serving: &Serving, served: &str, directory: &str) -> String
     let Patterns { private, allowed } = Patterns::new(serving, in_package(directory), escape);
     let test = |pattern: &String| format!("%{{REQUEST_FILENAME}} =~ m#(?s)^{}/{pattern}$#", escape(served));
     let is_private = private.iter().map(test).collect::<Vec<_>>().join(" || ");
-    let is_not_allowed: String = allowed.iter().map(|it| format!(" && !({})", test(it))).collect();
+    let is_not_allowed: String = allowed.iter().map(|path| format!(" && !({})", test(path))).collect();
     format!("<If \"({is_private}){is_not_allowed} && -f %{{REQUEST_FILENAME}}\">\n  Redirect 403\n</If>\n")
 }
 

@@ -57,8 +57,10 @@ fn upstream(instance: &Instance) -> io::Result<SocketAddr> {
         return Err(io::ErrorKind::NetworkUnreachable.into());
     }
 
-    let mut addresses = instance.spec.order.card.iter().flat_map(|it| &it.addresses);
-    let found = addresses.find(|it| it.gateway.is_ipv4()).map(|it| SocketAddr::new(it.gateway, PORT));
+    let mut addresses = instance.spec.order.card.iter().flat_map(|card| &card.addresses);
+    let found = addresses
+        .find(|address| address.gateway.is_ipv4())
+        .map(|address| SocketAddr::new(address.gateway, PORT));
     found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into())
 }
 
@@ -101,7 +103,7 @@ async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
 
 /// The name in a standard query with one question, and the offset of that question's end.
 pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
-    query.get(..HEADER_BYTES).filter(|it| it[2] & 0xf8 == 0 && it[4..6] == [0, 1])?;
+    query.get(..HEADER_BYTES).filter(|header| header[2] & 0xf8 == 0 && header[4..6] == [0, 1])?;
     let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
     while let length @ 1.. = usize::from(*query.get(at)?) {
         labels.push(String::from_utf8_lossy(query.get(at + 1..=at + length)?));

@@ -33,7 +33,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
         return Ok(());
     };
-    let named = order.mounts.iter().map(|it| &it.path).chain(&order.program.writable);
+    let named = order.mounts.iter().map(|mount| &mount.path).chain(&order.program.writable);
     let kept: Vec<PathBuf> =
         named.map(|path| Path::new(&files.code_dir).join(path)).chain(image.volumes()).collect();
     let (dir, next) = (instance.spec.share_dir(persistence.share)?, kept_root::name(order, Some(image)));
@@ -65,7 +65,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let listed =
         persistent::run(instance, files, Operation::ListRoot { id: id.clone(), omitted: kept }).await?;
     let mut paths: Vec<String> =
-        serde_json::from_str::<Vec<FileChange>>(&listed)?.into_iter().map(|it| it.path).collect();
+        serde_json::from_str::<Vec<FileChange>>(&listed)?.into_iter().map(|change| change.path).collect();
     if paths.is_empty() {
         return Ok(());
     }
@@ -141,7 +141,7 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
         kept,
         volume,
         has_run_before,
-        document: document.map(|it| Path::new("/").join(it)),
+        document: document.map(|document| Path::new("/").join(document)),
     }))
 }
 

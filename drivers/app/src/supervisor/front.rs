@@ -129,7 +129,7 @@ pub(super) async fn listen(
     closed: &[ClosedPath],
 ) -> io::Result<Option<Listening>> {
     let (network, order) = (&instance.network, &instance.spec.order);
-    if order.work != Work::Web || order.own_service().is_some_and(|it| it.http_port.is_none()) {
+    if order.work != Work::Web || order.own_service().is_some_and(|service| service.http_port.is_none()) {
         return Ok(None);
     }
     let expects_proxy = !matches!(launch.server, WebServer::Own)
@@ -304,10 +304,10 @@ impl Connection {
         if (self.is_from_router || !self.peer.is_loopback()) && guard.closes(uri.path()) {
             return Ok(empty(StatusCode::FORBIDDEN));
         }
-        for it in &front.static_dirs {
-            if let Some(rest) = below(uri.path(), &it.url)
+        for static_dir in &front.static_dirs {
+            if let Some(rest) = below(uri.path(), &static_dir.url)
                 && let Some(response) =
-                    self.server.files.serve(request.method(), request.headers(), &it.dir, rest).await
+                    self.server.files.serve(request.method(), request.headers(), &static_dir.dir, rest).await
             {
                 return Ok(response);
             }

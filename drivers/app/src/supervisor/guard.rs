@@ -113,9 +113,9 @@ impl Guard {
                 let Some(file) = headers.remove(FILE_HEADER) else { return false };
                 let file: Vec<u8> = percent_encoding::percent_decode(file.as_bytes()).collect();
                 let file = Path::new(OsStr::from_bytes(&file));
-                let real = directories
-                    .iter()
-                    .find_map(|it| Some(Path::new(&it.dir).join(file.strip_prefix(&it.served).ok()?)));
+                let real = directories.iter().find_map(|directory| {
+                    Some(Path::new(&directory.dir).join(file.strip_prefix(&directory.served).ok()?))
+                });
                 self.denies_file(real.as_deref().unwrap_or(file)).await
             }
             // Tomcat gives an ETag to the files that it sends as they are.

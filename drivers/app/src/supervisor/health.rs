@@ -60,7 +60,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
         tokio::time::sleep(PROCESS_SETTLES_AFTER).await;
         return Verdict::Good;
     }
-    if let Some(check) = prepared.entry_point.as_ref().and_then(|it| it.check.as_ref()) {
+    if let Some(check) = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {
         if instance.network.connect(prepared.launch.port).await.is_err() {
             return not_listening(prepared);
         }

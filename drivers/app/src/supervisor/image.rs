@@ -50,9 +50,9 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
     let absolute = |path: &String| Path::new(&files.code_dir).join(path);
     let writable: Vec<PathBuf> = order.program.writable.iter().map(absolute).collect();
     let named: Vec<PathBuf> =
-        order.mounts.iter().map(|it| absolute(&it.path)).chain(writable.clone()).collect();
-    let refusal = match order.persistence.as_ref().map(|it| it.access) {
-        None => image.volumes().find(|path| !named.iter().any(|it| path.starts_with(it))).map(|path| {
+        order.mounts.iter().map(|mount| absolute(&mount.path)).chain(writable.clone()).collect();
+    let refusal = match order.persistence.as_ref().map(|persistence| persistence.access) {
+        None => image.volumes().find(|path| !named.iter().any(|dir| path.starts_with(dir))).map(|path| {
             format!(
                 "the image keeps data in {0}, which ends with each instance. Push it with --shared {0}, or list that \
                  path under writable in scp.toml to discard its files. To keep all volumes: scpctl app mode {name} persistent",
@@ -91,15 +91,16 @@ impl EntryPoint {
     pub(super) fn of(instance: &Arc<Instance>, files: &Filesystem) -> Option<Self> {
         let order = &instance.spec.order;
         let image = files.image.as_ref().filter(|_| files.account.is_some() && order.work == Work::Web)?;
-        image.reference.iter().for_each(|it| instance.log.note(&format!("image {it}")));
-        let stated = image.stop_signal.as_deref().filter(|it| !it.is_empty()).unwrap_or("TERM");
+        image.reference.iter().for_each(|reference| instance.log.note(&format!("image {reference}")));
+        let stated = image.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let word = stated.to_uppercase();
         let word = word.trim_start_matches("SIG");
-        let found = SIGNALS.into_iter().find(|(name, it)| *name == word || it.as_raw().to_string() == word);
+        let found =
+            SIGNALS.into_iter().find(|(name, signal)| *name == word || signal.as_raw().to_string() == word);
         if found.is_none() {
             instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
         }
-        let is_unrouted = order.own_service().is_some_and(|it| it.http_port.is_none());
+        let is_unrouted = order.own_service().is_some_and(|service| service.http_port.is_none());
         let check = image
             .healthcheck
             .as_ref()
@@ -161,7 +162,8 @@ impl Check {
         };
         let time = |ns: i64| (ns > 0).then(|| Duration::from_nanos(ns as u64).min(TIME_MAX));
         let interval = time(stated.interval).unwrap_or(CHECK_DEFAULT);
-        let retries = u32::try_from(stated.retries).ok().filter(|it| *it > 0).unwrap_or(RETRIES_DEFAULT);
+        let retries =
+            u32::try_from(stated.retries).ok().filter(|retries| *retries > 0).unwrap_or(RETRIES_DEFAULT);
         Some(Self {
             instance: instance.clone(),
             arguments,

@@ -227,7 +227,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     dns::listen(instance, files.image.as_ref()).context("cannot listen for DNS in the sandbox")?;
     let service_image = files.image.clone().filter(|_| spec.order.program.is_composed());
     // Listen for SMTP, unless the service's image exposes that port because it is a mail server itself.
-    if !service_image.as_ref().is_some_and(|it| it.tcp_ports().contains(&mail::PORT)) {
+    if !service_image.as_ref().is_some_and(|image| image.tcp_ports().contains(&mail::PORT)) {
         mail::listen(instance).context("cannot listen for mail in the sandbox")?;
     }
     // Mount no shares for a build, whose result must contain only the package's own files.

@@ -32,7 +32,7 @@ fn waits_for_server(process: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
     threads.into_iter().flatten().flatten().any(|thread| {
         let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-        read("status").lines().filter_map(|line| line.strip_prefix("State:\t")).any(|it| it.starts_with(['R', 'D']))
+        read("status").lines().filter_map(|line| line.strip_prefix("State:\t")).any(|state| state.starts_with(['R', 'D']))
             // The kernel function in which FUSE requests sleep.
             || read("wchan").starts_with("request_wait_answer")
     })

@@ -133,7 +133,7 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
         others.insert(Path::new("/").join(relative(Path::new(&files.code_dir).join(path))?));
     }
     for path in others.iter().filter(|path| !is_temporary(path)) {
-        if !mounts.iter().any(|it| path.starts_with(&it.path)) {
+        if !mounts.iter().any(|mount| path.starts_with(&mount.path)) {
             mounts.push(mount(&path.to_string_lossy()));
         }
     }
@@ -151,7 +151,7 @@ pub(super) async fn inherited(instance: &Instance) -> io::Result<Vec<Mount>> {
         io::Result::Ok(inherited.into_iter().filter(is_there).collect::<Vec<_>>())
     };
     let mut paths = spawn_blocking(find).await??;
-    paths.retain(|path| order.mounts.iter().all(|it| it.path != *path));
+    paths.retain(|path| order.mounts.iter().all(|mount| mount.path != *path));
     paths
         .iter()
         .for_each(|path| instance.log.note(&format!("{path} has the files that the share already had")));

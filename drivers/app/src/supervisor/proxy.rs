@@ -23,7 +23,12 @@ pub(super) fn offer(instance: &Instance, launch: &mut Launch) -> io::Result<()> 
     let Some(card) = order.card.as_ref().filter(|_| is_wanted) else { return Ok(()) };
     let Some(mut direct) = city::read(instance).proxy_exceptions else { return Ok(()) };
     direct.extend(["localhost", "127.0.0.1", card.domain.as_str()].map(str::to_owned));
-    direct.extend(card.addresses.iter().filter(|it| it.address.is_ipv4()).map(|it| it.subnet.to_string()));
+    direct.extend(
+        card.addresses
+            .iter()
+            .filter(|address| address.address.is_ipv4())
+            .map(|address| address.subnet.to_string()),
+    );
     direct.extend(order.env.get("no_proxy").or(order.env.get("NO_PROXY")).cloned());
 
     let listener = instance.network.listen((Ipv4Addr::LOCALHOST, 0).into())?;

@@ -271,8 +271,13 @@ impl Running<'_> {
 impl Instance {
     pub(super) fn out_of_memory(&self) -> String {
         let (name, mib) = (&self.spec.order.name, self.spec.order.memory_mib);
-        let service =
-            self.spec.order.service.as_ref().map(|it| format!(" --service {it}")).unwrap_or_default();
+        let service = self
+            .spec
+            .order
+            .service
+            .as_ref()
+            .map(|service| format!(" --service {service}"))
+            .unwrap_or_default();
         format!(
             "ran out of memory ({mib} MiB); give it more: scpctl app scale {name} --memory {}MiB",
             2 * mib

@@ -22,8 +22,10 @@ const MEMORY_INTERVAL_S: u32 = 5;
 /// Replaces placeholder arguments with the values of the variables that they name, and removes those
 /// variables.
 pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
-    for (name, it) in &mut order.program.services {
-        for argument in it.entrypoint.iter_mut().chain(&mut it.command).flatten().chain(&mut it.check.test) {
+    for (name, service) in &mut order.program.services {
+        for argument in
+            service.entrypoint.iter_mut().chain(&mut service.command).flatten().chain(&mut service.check.test)
+        {
             if argument.starts_with(ARGUMENT_PREFIX)
                 && let Some(value) = order.env.get(&format!("{name}/{argument}"))
             {
@@ -78,7 +80,7 @@ fn report(instance: &Instance, failure: Option<&str>) {
 
 /// Reports the service's health. As under Docker, an unhealthy service keeps running.
 async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
-    let own = prepared.entry_point.as_ref().and_then(|it| it.check.as_ref());
+    let own = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref());
     if own.is_none() && prepared.front.is_none() {
         settle(prepared).await;
         report(instance, None);
@@ -86,7 +88,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
     }
     let silence = instance.spec.config.limits.silence;
     let (interval, tolerance) =
-        own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |it| (it.interval, it.fails_after));
+        own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |check| (check.interval, check.fails_after));
     let mut is_first = true;
     loop {
         // During startup, the check needs a healthy response. Afterwards any response suffices, even an error
@@ -124,8 +126,9 @@ fn is_answer(verdict: &Verdict) -> bool {
 /// Waits until a service without a health check counts as ready: it listens on a port that its image exposes,
 /// or has kept running for a short time.
 async fn settle(prepared: &Prepared) {
-    let (start, exposed) = (Instant::now(), prepared.entry_point.as_ref().map(|it| &it.ports));
-    let is_exposed = |port: &u16| exposed.is_some_and(|it| it.contains(port));
+    let (start, exposed) =
+        (Instant::now(), prepared.entry_point.as_ref().map(|entry_point| &entry_point.ports));
+    let is_exposed = |port: &u16| exposed.is_some_and(|ports| ports.contains(port));
     while start.elapsed() < PROCESS_SETTLES_AFTER
         && !net::ports(prepared.sandbox.first(), TcpState::Listening).iter().any(is_exposed)
     {
@@ -160,7 +163,7 @@ async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdic
     if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
         return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}"));
     }
-    match prepared.entry_point.as_ref().and_then(|it| it.check.as_ref()) {
+    match prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {
         Some(check) => check.run(&prepared.launch.process).await,
         None => health::check(instance, prepared, depth).await,
     }

@@ -52,8 +52,9 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let mut running =
         prepared.sandbox.start_in(sandbox, process, ProcessOutput::Terminal(path.into())).await?;
     let master = receive_descriptor(&console.accept().await?.0).await?;
-    let size =
-        |name: &str, default| process.environment.get(name).and_then(|it| it.parse().ok()).unwrap_or(default);
+    let size = |name: &str, default| {
+        process.environment.get(name).and_then(|value| value.parse().ok()).unwrap_or(default)
+    };
     tcsetwinsize(
         &master,
         Winsize { ws_row: size("LINES", 24), ws_col: size("COLUMNS", 80), ws_xpixel: 0, ws_ypixel: 0 },

@@ -34,7 +34,8 @@ pub(super) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTre
     {
         for name in upper.list(&dir).into_iter().take(ENTRIES_MAX) {
             let (path, lower_case) = (dir.join(&name), name.to_lowercase());
-            let is_document = lower_case.rsplit_once('.').is_some_and(|(_, it)| DOCUMENTS.contains(&it));
+            let is_document =
+                lower_case.rsplit_once('.').is_some_and(|(_, extension)| DOCUMENTS.contains(&extension));
             if is_document && upper.file(&path).is_ok() {
                 let top = dir.iter().next().unwrap_or_default().to_string_lossy().into_owned();
                 found.entry(top).or_insert(path);

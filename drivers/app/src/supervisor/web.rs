@@ -91,7 +91,7 @@ fn first_backoff(instance: &Instance) -> Duration {
 
 pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duration {
     let stated = Duration::from_secs(instance.spec.order.program.health.timeout_s.into());
-    let check = prepared.entry_point.as_ref().and_then(|it| it.check.as_ref());
+    let check = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref());
     check.map_or(stated, |check| stated.max(check.start_within))
 }
 
@@ -251,7 +251,7 @@ impl<'a> Watch<'a> {
     }
 
     fn silent_for(&self, time: Duration) -> String {
-        if self.prepared.entry_point.as_ref().is_some_and(|it| it.check.is_some()) {
+        if self.prepared.entry_point.as_ref().is_some_and(|entry_point| entry_point.check.is_some()) {
             return format!("the image's HEALTHCHECK has not succeeded for {} s", time.as_secs());
         }
         let hint = match self.instance.spec.order.program.health.kind {

@@ -65,7 +65,7 @@ impl Handler {
     pub(super) async fn respond(&self, request: Request<Incoming>) -> Response {
         let (head, body) = request.into_parts();
         let login = head.headers.get(header::AUTHORIZATION);
-        if login.is_none_or(|it| Sha256::digest(it.as_bytes())[..] != self.authorization[..]) {
+        if login.is_none_or(|value| Sha256::digest(value.as_bytes())[..] != self.authorization[..]) {
             return (StatusCode::UNAUTHORIZED, [(header::CONNECTION, "close")]).into_response();
         }
         let cancelled =
@@ -163,8 +163,10 @@ impl Handler {
     }
 
     async fn read(&self, file: RepositoryFile, head: &Parts) -> Result<Response> {
-        let range =
-            head.headers.get(header::RANGE).map_or(Some(0..u64::MAX), |it| parse_range(it.to_str().ok()?));
+        let range = head
+            .headers
+            .get(header::RANGE)
+            .map_or(Some(0..u64::MAX), |value| parse_range(value.to_str().ok()?));
         let Some(Range { start, end }) = range else {
             return Ok(StatusCode::RANGE_NOT_SATISFIABLE.into_response());
         };

@@ -142,7 +142,7 @@ impl Store {
             for object in names(dir)?.iter().filter_map(|name| name.parse::<ResourceId>().ok()) {
                 let backups = names(&self.dir(city, *until, object).join("backups"))?;
                 let backups = backups.iter().filter_map(|name| stored(*until, object, name));
-                for backup in backups.filter(|it| to.is_none_or(|to| it.stored_at <= to)) {
+                for backup in backups.filter(|backup| to.is_none_or(|to| backup.stored_at <= to)) {
                     let known = newest.entry(object).or_insert(backup);
                     let later = if backup.stored_at > known.stored_at { backup } else { *known };
                     *known = StoredBackup { count: known.count + 1, ..later };
@@ -220,10 +220,10 @@ pub(crate) fn blocks(bytes: u64) -> u64 {
 
 pub(crate) fn size_of_tree(path: &Path) -> io::Result<u64> {
     match fs::symlink_metadata(path) {
-        Ok(it) if it.is_dir() => {
+        Ok(metadata) if metadata.is_dir() => {
             names(path)?.iter().try_fold(BLOCK_BYTES, |sum, name| Ok(sum + size_of_tree(&path.join(name))?))
         }
-        Ok(it) => Ok(blocks(it.len())),
+        Ok(metadata) => Ok(blocks(metadata.len())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
     }

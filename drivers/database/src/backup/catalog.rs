@@ -298,7 +298,10 @@ impl Catalog {
     ) -> usize {
         let all = Self { names: &self.names | &names };
         let expired = all.expired(now, current, kept);
-        names.into_iter().filter(|it| !self.names.contains(it) && !expired.contains(it.as_str())).count()
+        names
+            .into_iter()
+            .filter(|name| !self.names.contains(name) && !expired.contains(name.as_str()))
+            .count()
     }
 
     /// The files that restore one moment: the last full backup before it, and the log up to the first checkpoint after it.

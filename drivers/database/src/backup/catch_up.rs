@@ -33,8 +33,9 @@ pub(crate) async fn catch_up(
 /// Fetches a log. Returns whether a server had an intact copy.
 async fn fetch(vaults: &Vaults, site: &Site, servers: &[Kept], log: &str, dir: &Path) -> io::Result<bool> {
     for server in servers {
-        let is_it =
-            |it: &&String| it.starts_with("log-") && file_of(it) == log && site.period.contains(time_of(it));
+        let is_it = |name: &&String| {
+            name.starts_with("log-") && file_of(name) == log && site.period.contains(time_of(name))
+        };
         let Some(name) = server.names.iter().find(is_it) else { continue };
         let mut file = tokio::fs::File::create(dir.join(format!("{log}.zst"))).await?;
         if vaults.get(server.place, site.database, site.backup_keys(), name, &mut file).await.is_ok() {

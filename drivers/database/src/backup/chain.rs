@@ -78,17 +78,19 @@ impl Chain {
 
     /// Selects the chain's files that restore it to the time `to`, or to its end.
     pub fn select(files: &[ChainFile], to: Option<Timestamp>) -> Result<Vec<ChainFile>, OutOfRange> {
-        let catalog = Catalog { names: files.iter().map(|it| it.name.clone()).collect() };
+        let catalog = Catalog { names: files.iter().map(|file| file.name.clone()).collect() };
         let mut span = spans(&catalog, "").pop().ok_or(OutOfRange { nearest: None })?;
         let ChainRange { from, until, .. } = span.range;
         let moment = to.unwrap_or(until);
         let lacks_end = to.is_none() && matches!(catalog.plan(None), Err(Refusal::Gap { .. }));
-        let proof =
-            span.checkpoints().find(|it| time_of(it) >= moment).filter(|_| moment >= from && !lacks_end);
+        let proof = span
+            .checkpoints()
+            .find(|checkpoint| time_of(checkpoint) >= moment)
+            .filter(|_| moment >= from && !lacks_end);
         let proof = proof.ok_or(OutOfRange { nearest: Some(moment.clamp(from, until)) })?;
         (span.range.until, span.range.position) = (time_of(proof), number_of(proof));
         let needed = span.catalog();
-        Ok(files.iter().filter(|it| needed.names.contains(&it.name)).cloned().collect())
+        Ok(files.iter().filter(|file| needed.names.contains(&file.name)).cloned().collect())
     }
 }
 
@@ -104,8 +106,9 @@ struct Span<'a> {
 fn spans<'a>(period: &'a Catalog, version: &'a str) -> Vec<Span<'a>> {
     let spans = period.fulls().filter_map(|(full, from)| {
         let archived = number_of(full)..=period.reach(full);
-        let end =
-            period.checkpoints().rfind(|it| time_of(it) >= from && archived.contains(&number_of(it)))?;
+        let end = period
+            .checkpoints()
+            .rfind(|checkpoint| time_of(checkpoint) >= from && archived.contains(&number_of(checkpoint)))?;
         let range =
             ChainRange { started_at: time_of(full), from, until: time_of(end), position: number_of(end) };
         Some(Span { period, version, full, range })
@@ -117,9 +120,9 @@ impl<'a> Span<'a> {
     fn checkpoints(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let (times, numbers) =
             (self.range.from..=self.range.until, number_of(self.full)..=self.range.position);
-        self.period
-            .checkpoints()
-            .filter(move |it| times.contains(&time_of(it)) && numbers.contains(&number_of(it)))
+        self.period.checkpoints().filter(move |checkpoint| {
+            times.contains(&time_of(checkpoint)) && numbers.contains(&number_of(checkpoint))
+        })
     }
 
     fn logs(&self) -> Vec<&'a str> {
@@ -145,7 +148,7 @@ impl<'a> Span<'a> {
 
 /// The latest time that the backups since the database's creation, last major upgrade or restore can restore.
 pub(super) fn end(all: &Catalog, spec: &Database) -> Option<Timestamp> {
-    spans(&all.clone().within(spec.period()), "").last().map(|it| it.range.until)
+    spans(&all.clone().within(spec.period()), "").last().map(|span| span.range.until)
 }
 
 /// Returns the chains that a backup target lacks, oldest first. `sent` is the target's newest chain; without one, the
@@ -162,17 +165,19 @@ pub(super) fn to_send(
     let mut found: Vec<Span<'_>> =
         periods.iter().flat_map(|(version, period)| spans(period, version)).collect();
     let continues = |range: ChainRange| {
-        sent.is_some_and(|it| {
-            range.started_at == it.started_at && range.position >= it.position && range.until >= it.until
+        sent.is_some_and(|sent| {
+            range.started_at == sent.started_at
+                && range.position >= sent.position
+                && range.until >= sent.until
         })
     };
     found.retain(|span| {
-        let is_later = sent.is_none_or(|it| span.range.started_at > it.started_at);
+        let is_later = sent.is_none_or(|sent| span.range.started_at > sent.started_at);
         span.range.started_at >= spec.restored_at && (is_later || continues(span.range))
     });
     let newest = found.last()?.range;
-    let covering = |moment: Timestamp| found.iter().rposition(|it| it.range.from <= moment).unwrap_or(0);
-    let mut index = if continues(found[0].range) { 0 } else { covering(sent.map_or(at, |it| it.until)) };
+    let covering = |moment: Timestamp| found.iter().rposition(|span| span.range.from <= moment).unwrap_or(0);
+    let mut index = if continues(found[0].range) { 0 } else { covering(sent.map_or(at, |sent| sent.until)) };
     let mut chains = Vec::new();
     loop {
         let span = &found[index];

@@ -145,7 +145,9 @@ impl BackupFolders {
         let files = complete()?;
         for name in &files {
             let from = dir.join(name);
-            let Some(bytes) = unless_lost(fs::metadata(&from))?.map(|it| it.len()) else { continue };
+            let Some(bytes) = unless_lost(fs::metadata(&from))?.map(|metadata| metadata.len()) else {
+                continue;
+            };
             let to = self.choose_by(bytes, space)?.unwrap_or_else(|| self.on_system());
             if space(&to)?.spare_bytes() < bytes {
                 return Err(io::Error::other(
@@ -231,7 +233,8 @@ pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
     make_private_dir(vault)?;
     write_private(leaving_marker(vault, disk), "")?;
     let (markers, suffix) = (names(vault)?, format!(".{disk}"));
-    let mut databases = markers.iter().filter_map(|it| it.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
+    let mut databases =
+        markers.iter().filter_map(|marker| marker.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
     let moved = databases.try_for_each(|id| {
         let folders = BackupFolders::new(vault, id);
         folders.evacuate(disk, |path| folders.room(path))

@@ -129,7 +129,7 @@ impl ArchiveListing {
     ///
     /// `spec` must be read after the listing, because it tells which version wrote each file.
     pub fn chains(&self, spec: &Database, sent: Option<ChainRange>, at: Timestamp) -> io::Result<Vec<Chain>> {
-        let size = |name: &str| self.stored(name).map_or(0, |it| it.bytes);
+        let size = |name: &str| self.stored(name).map_or(0, |stored| stored.bytes);
         chain::to_send(&self.catalog, spec, sent, at, size).ok_or_else(|| self.behind(spec))
     }
 

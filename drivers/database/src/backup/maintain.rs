@@ -131,7 +131,8 @@ impl Keeping {
             self.announce_size(&holders).await;
             // Query all servers: former backup servers may have files that were written while the current
             // ones were down.
-            let is_listed = |kept: &Kept| holders.iter().chain(&barred).any(|it| it.place == kept.place);
+            let is_listed =
+                |kept: &Kept| holders.iter().chain(&barred).any(|holder| holder.place == kept.place);
             others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
         }
         let catalog = union(holders.iter().chain(&others));
@@ -148,7 +149,7 @@ impl Keeping {
         }
         // Remove files even if a copy failed, because the cause may be a full disk.
         for kept in holders.iter().chain(&others) {
-            let is_evicted = outcome.is_ok() && barred.iter().any(|it| it.place == kept.place);
+            let is_evicted = outcome.is_ok() && barred.iter().any(|vault| vault.place == kept.place);
             for name in kept.names.iter().filter(|name| is_evicted || expired.contains(name.as_str())) {
                 self.vaults.remove(kept.place, id, name).await?;
             }

@@ -30,8 +30,8 @@ impl Keeping {
         let (mut wanted, mut last) = (self.wanted.subscribe(), None);
         loop {
             let is_new = |rehearsal: &Rehearsal| Some(rehearsal.id) != last;
-            let due = wanted.wait_for(|it| it.rehearsal.as_ref().is_some_and(is_new)).await;
-            let Some(rehearsal) = due.ok().and_then(|it| it.rehearsal.clone()) else { return };
+            let due = wanted.wait_for(|wanted| wanted.rehearsal.as_ref().is_some_and(is_new)).await;
+            let Some(rehearsal) = due.ok().and_then(|wanted| wanted.rehearsal.clone()) else { return };
             let id = *last.insert(rehearsal.id);
             let outcome = match self.rehearse(rehearsal).await {
                 Ok(()) => UpgradeOutcome::Rehearsed,
@@ -47,10 +47,11 @@ impl Keeping {
         let (requested_at, mut report) = (now(), self.report.subscribe());
         self.report.send_modify(|report| report.archive_error = None);
         self.archive_now.notify_one();
-        let has_ended =
-            |it: &super::keep::Report| it.backup.until >= requested_at || it.archive_error.is_some();
+        let has_ended = |report: &super::keep::Report| {
+            report.backup.until >= requested_at || report.archive_error.is_some()
+        };
         let archived = tokio::time::timeout(ARCHIVED_WITHIN, report.wait_for(has_ended)).await;
-        let error = archived.map(|report| report.ok().and_then(|it| it.archive_error.clone()));
+        let error = archived.map(|report| report.ok().and_then(|report| report.archive_error.clone()));
         if let Some(why) = error.unwrap_or_else(|_| Some("its backups do not reach the present".into())) {
             return Err(io::Error::other(why));
         }

@@ -108,7 +108,8 @@ impl Vaults {
         })
         .await??;
         // The empty line at the end marks the list as complete.
-        let list = text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|it| it.is_empty()));
+        let list =
+            text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|rest| rest.is_empty()));
         let list = list.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(list.lines().map(str::to_owned).collect())
     }
@@ -221,11 +222,13 @@ impl Vaults {
         spec: &Database,
     ) -> io::Result<usize> {
         let mut others = self.nodes.borrow().up.clone();
-        let index = others.iter().position(|it| it.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
+        let index =
+            others.iter().position(|other| other.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
         // List the files of the node in question first, so that a file that is being uploaded has time to
         // reach the other backup server.
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
-        let listed = join_all(others.into_iter().map(|it| timeout(HINTED_WITHIN, self.list(it, id)))).await;
+        let listed =
+            join_all(others.into_iter().map(|other| timeout(HINTED_WITHIN, self.list(other, id)))).await;
         Ok(union(listed.iter().flatten().flatten()).count_lacking(
             own.names,
             now(),

@@ -203,8 +203,8 @@ impl Trial {
         let engine = engine_of(self.engine, site.clone());
         restore(vaults, &from, site.backup_keys(), &*engine, &password, &logs).await?;
         match &self.purpose {
-            Purpose::Rehearsal(it) => {
-                convert(self.engine, &site, &sandbox, &it.target, it.locale.as_deref()).await
+            Purpose::Rehearsal(rehearsal) => {
+                convert(self.engine, &site, &sandbox, &rehearsal.target, rehearsal.locale.as_deref()).await
             }
             Purpose::Check { marker, .. } if engine.check().await?.map(u64::from) == Some(*marker) => Ok(()),
             Purpose::Check { .. } => {

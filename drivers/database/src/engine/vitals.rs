@@ -52,7 +52,11 @@ pub(crate) fn thread_state(id: impl std::fmt::Display) -> Option<char> {
 
 fn has_runnable_thread(process: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
-    threads.into_iter().flatten().flatten().any(|it| thread_state(it.file_name().display()) == Some('R'))
+    threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|thread| thread_state(thread.file_name().display()) == Some('R'))
 }
 
 impl Vitals {

@@ -104,9 +104,9 @@ impl Monitor {
         let process = process::find(&dir.join("engine.pid"));
         let process = process.ok_or_else(|| io::Error::other("the engine does not run"))?;
         let known = monitors().get(dir).cloned();
-        if let Some(monitor) =
-            known.filter(|it| it.access == access && it.process == process && it.count_now().is_ok())
-        {
+        if let Some(monitor) = known.filter(|monitor| {
+            monitor.access == access && monitor.process == process && monitor.count_now().is_ok()
+        }) {
             return Ok(monitor);
         }
         let counter = spawn_blocking(move || Variable::find(process, COUNTER_SYMBOL)).await?;

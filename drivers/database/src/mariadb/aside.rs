@@ -45,7 +45,8 @@ impl MariaDb {
         let files = self.binlogs.list().await?;
         let ends = files.iter().skip(1).map(|file| file.before).chain([u64::MAX]);
         let files = files.iter().zip(ends).filter(|(_, end)| *end > fork);
-        let files: Vec<(String, (u64, u64))> = files.map(|(it, end)| (it.name(), (it.before, end))).collect();
+        let files: Vec<(String, (u64, u64))> =
+            files.map(|(file, end)| (file.name(), (file.before, end))).collect();
         let paths: Vec<String> = files.iter().map(|(name, _)| format!("{DATA}/{name}")).collect();
         // The binlog's end may be torn, which is no reason to discard the rest.
         let count = format!(

@@ -119,7 +119,11 @@ impl Scanner {
             match header[KIND_AT] {
                 GTID => {
                     self.is_standalone = body.get(FLAGS_AT).is_some_and(|flags| flags & STANDALONE != 0);
-                    self.open = started(&header, &body).map(|it| Transaction { file: index, offset, ..it });
+                    self.open = started(&header, &body).map(|transaction| Transaction {
+                        file: index,
+                        offset,
+                        ..transaction
+                    });
                 }
                 XID | XA_PREPARE => self.complete.extend(self.open.take()),
                 QUERY if self.is_standalone || is_last_statement(&body) => {

@@ -224,7 +224,7 @@ fn failed(error: &mysql::Error) -> io::Error {
 }
 
 fn line(row: Row) -> Line {
-    let names: Vec<String> = row.columns_ref().iter().map(|it| it.name_str().into_owned()).collect();
+    let names: Vec<String> = row.columns_ref().iter().map(|column| column.name_str().into_owned()).collect();
     names.into_iter().zip(row.unwrap().into_iter().map(text)).collect()
 }
 

@@ -43,7 +43,8 @@ impl MariaDb {
         );
         for table in self.here.ask(&[tables]).await?.iter().map(qualified_name) {
             let report = self.here.ask(&[format!("CHECK TABLE {table} FOR UPGRADE")]).await?;
-            if let Some(error) = report.iter().find(|it| column(it, "Msg_type").eq_ignore_ascii_case("error"))
+            if let Some(error) =
+                report.iter().find(|line| column(line, "Msg_type").eq_ignore_ascii_case("error"))
             {
                 return Err(io::Error::other(format!(
                     "table {table} was not converted. A rebuild needs room for a copy of the table: scpctl db resize {} \

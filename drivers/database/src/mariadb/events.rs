@@ -31,7 +31,7 @@ pub(super) fn create_table() -> String {
 fn enable(event: &Line) -> [String; 2] {
     let (db, name) = (column(event, "db"), column(event, "name"));
     let (user, address) = column(event, "definer").rsplit_once('@').unwrap_or_default();
-    let preserved = PRESERVED.map(|it| format!("{it} = {}", quoted(column(event, it)))).join(", ");
+    let preserved = PRESERVED.map(|name| format!("{name} = {}", quoted(column(event, name)))).join(", ");
     [
         format!(
             "ALTER DEFINER = {}@{} EVENT {}.{} ENABLE",

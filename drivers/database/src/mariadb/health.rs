@@ -42,7 +42,7 @@ impl MariaDb {
         const ENDED: &str =
             "SHOW GLOBAL STATUS LIKE 'Handler_commit'; SHOW GLOBAL STATUS LIKE 'Handler_rollback'";
         let counters = self.here.ask(&[ENDED.into()]).await?;
-        counters.iter().map(|it| column(it, "Value").parse::<u64>().map_err(io::Error::other)).sum()
+        counters.iter().map(|counter| column(counter, "Value").parse::<u64>().map_err(io::Error::other)).sum()
     }
 
     /// Whether a commit waits for a replica. Far cheaper than a query of `information_schema`.

@@ -92,17 +92,20 @@ impl MariaDb {
         self.site.shell(&unpack, Stdio::null(), Stdio::null()).await?;
         let files = vec![self.site.data.join("tmp/binlog")];
         let mut pending = binlog::transactions(files.clone()).await?;
-        if pending.iter().any(|it| it.number == applied.offset && it.signer != signer) {
+        if pending
+            .iter()
+            .any(|transaction| transaction.number == applied.offset && transaction.signer != signer)
+        {
             return Err(io::Error::other(format!(
                 "two primaries archived different transactions with the number {}",
                 applied.offset
             )));
         }
-        pending.retain(|it| it.number > applied.offset);
+        pending.retain(|transaction| transaction.number > applied.offset);
         if pending.first().is_some_and(|next| next.number != applied.offset + 1) {
             return Err(ended_early());
         }
-        let excluded = pending.iter().position(|it| stop.excludes(it));
+        let excluded = pending.iter().position(|transaction| stop.excludes(transaction));
         if let Some(index) = excluded {
             fs::File::options().write(true).open(&files[0])?.set_len(pending[index].offset)?;
             pending.truncate(index);

@@ -127,7 +127,7 @@ impl MariaDb {
         };
         if is_indexed {
             // Start the applier only while the receiver runs, or MariaDB would delete the relay logs.
-            if !self.replica().await?.is_some_and(|it| it.receives) {
+            if !self.replica().await?.is_some_and(|replica| replica.receives) {
                 return Ok(false);
             }
             self.run(&["SET GLOBAL slave_transaction_retries = DEFAULT", "START SLAVE SQL_THREAD"]).await?;
@@ -253,8 +253,8 @@ async fn drop_all(client: &Client) -> io::Result<()> {
         "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS WHERE INDEX_NAME = {}",
         quoted(INDEX)
     );
-    for it in client.ask(&[find]).await? {
-        let table = qualified(column(&it, "TABLE_SCHEMA"), column(&it, "TABLE_NAME"));
+    for line in client.ask(&[find]).await? {
+        let table = qualified(column(&line, "TABLE_SCHEMA"), column(&line, "TABLE_NAME"));
         alter_locally(client, &format!("ALTER TABLE {table} WAIT 1 DROP INDEX {}", quoted_name(INDEX)))
             .await?;
     }
@@ -291,15 +291,15 @@ async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String
 /// Returns the column list for a table's temporary index, or `None` if the table has a key. A unique key
 /// without NULLs counts, because MariaDB shows it as `PRI` too.
 fn index_parts(columns: &[Line]) -> Option<String> {
-    if columns.iter().any(|it| column(it, "COLUMN_KEY") == "PRI") {
+    if columns.iter().any(|line| column(line, "COLUMN_KEY") == "PRI") {
         return None;
     }
-    let part = |it: &Line| {
-        let (name, kind) = (quoted_name(column(it, "COLUMN_NAME")), column(it, "DATA_TYPE"));
+    let part = |line: &Line| {
+        let (name, kind) = (quoted_name(column(line, "COLUMN_NAME")), column(line, "DATA_TYPE"));
         let is_spatial =
             ["geometry", "point", "linestring", "polygon"].iter().any(|word| kind.contains(word));
-        match column(it, "length").parse::<u64>().ok().filter(|_| !matches!(kind, "enum" | "set")) {
-            _ if is_spatial || column(it, "IS_GENERATED") != "NEVER" => None,
+        match column(line, "length").parse::<u64>().ok().filter(|_| !matches!(kind, "enum" | "set")) {
+            _ if is_spatial || column(line, "IS_GENERATED") != "NEVER" => None,
             Some(0) => None,
             Some(length) => Some(format!("{name}({})", length.min(PREFIX_MAX))),
             None => Some(name),

@@ -46,10 +46,12 @@ impl MariaDb {
     /// The position of the last transaction that this replica has received completely. MariaDB forgets it at
     /// a restart, so it is then read from the relay logs.
     pub(super) async fn received(&self, replica: Option<&Replica>) -> io::Result<Position> {
-        let known = replica.map(|it| it.received).unwrap_or_default();
+        let known = replica.map(|replica| replica.received).unwrap_or_default();
         let dir = match staging(&self.site) {
             staged if staged.exists() => staged,
-            _ if known == Position::default() && !replica.is_some_and(|it| it.applies) => self.data(),
+            _ if known == Position::default() && !replica.is_some_and(|replica| replica.applies) => {
+                self.data()
+            }
             _ => return Ok(known),
         };
         let files = config::logs(&dir, "relay");
@@ -70,7 +72,7 @@ impl MariaDb {
             }
             let files = relay_logs(&staged);
             let mut pending = binlog::transactions(files.clone()).await?;
-            pending.retain(|it| it.number > applied.offset);
+            pending.retain(|transaction| transaction.number > applied.offset);
             self.apply(&files, &pending).await?;
             // Check that everything received was applied. Crash recovery logs a DDL statement under a replica's server
             // id, which has no timeline, so compare only the transaction number in that case.
@@ -117,7 +119,9 @@ impl MariaDb {
             let Some(last) = pending.last() else { return Ok(()) };
             loop {
                 let applied = self.applied().await?.1.offset;
-                let Some(first) = pending.iter().find(|it| it.number > applied) else { return Ok(()) };
+                let Some(first) = pending.iter().find(|transaction| transaction.number > applied) else {
+                    return Ok(());
+                };
                 self.start_sql_thread(files, first).await?;
                 self.wait_for_sql_thread(last.number).await?;
                 self.run(&["STOP SLAVE"]).await?;

@@ -82,7 +82,7 @@ impl MariaDb {
     /// Stops following the primary, after applying everything received.
     pub(super) async fn leave(&self) -> io::Result<()> {
         self.wait_for_replay_indexes().await?;
-        if self.replica().await?.is_some_and(|it| it.receives) {
+        if self.replica().await?.is_some_and(|replica| replica.receives) {
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
         if let Some(replica) = self.replica().await? {
@@ -100,7 +100,9 @@ impl MariaDb {
         while let (_, applied) = self.applied().await?
             && applied < received
         {
-            if !self.replica().await?.is_some_and(|it| it.applies) || self.interrupt_scan(&mut scans).await? {
+            if !self.replica().await?.is_some_and(|replica| replica.applies)
+                || self.interrupt_scan(&mut scans).await?
+            {
                 return Ok(());
             }
             if progress.stalled_for(applied.offset) > APPLIER_STALLED_AFTER {
@@ -139,8 +141,8 @@ impl MariaDb {
         let joined = *lock(&self.joined);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
         let mut stall = lock(&self.stall);
-        let unchanged = stall.take().filter(|it| it.read_to == replica.read_to);
-        let since = unchanged.map_or_else(Instant::now, |it| it.since);
+        let unchanged = stall.take().filter(|stall| stall.read_to == replica.read_to);
+        let since = unchanged.map_or_else(Instant::now, |stall| stall.since);
         *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
         // Commits do not count as stalled while this replica's disk is busy, because the acknowledgement may
         // just be waiting for a sync.
@@ -155,10 +157,11 @@ impl MariaDb {
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
-        let is_right = |it: Replica| {
+        let is_right = |replica: Replica| {
             // Use the longer timeout for a replica that is receiving too, because it may have connected since the caller checked.
-            let within = if it.is_preparing || it.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
-            elapsed <= within && it.applies && answer.is_asked == (it.user == self.confirmer())
+            let within =
+                if replica.is_preparing || replica.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
+            elapsed <= within && replica.applies && answer.is_asked == (replica.user == self.confirmer())
         };
         Ok(self.replica().await?.is_some_and(is_right))
     }

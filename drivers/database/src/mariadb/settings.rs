@@ -17,7 +17,7 @@ impl MariaDb {
         // Leave the event scheduler to the next poll, because only a primary may run it.
         self.polled().events_checked_at = None;
         for setting in settings::all(Engine::Mysql).iter().filter(|setting| setting.name != events::SETTING) {
-            let value = chosen.iter().find(|(it, _)| it.name == setting.name).map(|(_, value)| value);
+            let value = chosen.iter().find(|(other, _)| other.name == setting.name).map(|(_, value)| value);
             let value = match (value, &setting.values) {
                 (Some(size), Values::Size { .. }) => (size_kib(size).unwrap_or_default() << 10).to_string(),
                 (Some(number), Values::Number { .. } | Values::NumberByMemory { .. }) => number.clone(),

@@ -152,9 +152,10 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let restricted = names(client, &restricted).await?;
     for (user, stored) in users {
         let name = quoted(user.as_str());
-        let methods = verifiers(stored).map(|it| format!("mysql_native_password USING {}", quoted(it)));
+        let methods =
+            verifiers(stored).map(|verifier| format!("mysql_native_password USING {}", quoted(verifier)));
         let account = format!("USER {name}@'%' IDENTIFIED VIA {}", methods.collect::<Vec<_>>().join(" OR "));
-        match known.iter().find(|(it, _)| *it == user.as_str()) {
+        match known.iter().find(|(listed, _)| *listed == user.as_str()) {
             Some((_, account)) if Account(account).is_settled(stored) => {}
             Some(_) => changes.push(format!("ALTER {account} WITH MAX_USER_CONNECTIONS 0 ACCOUNT UNLOCK")),
             None => changes.push(format!("CREATE {account}")),

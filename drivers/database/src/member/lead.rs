@@ -167,10 +167,14 @@ impl Member {
             Keeper::begin(engine, order.engine, site, self.place.vaults.clone(), wanted.clone())
         });
         keeper.want(wanted);
-        let is_rehearsing =
-            |id| order.upgrade.as_ref().is_some_and(|it| it.id == id && it.phase == UpgradePhase::Rehearsing);
+        let is_rehearsing = |id| {
+            order
+                .upgrade
+                .as_ref()
+                .is_some_and(|upgrade| upgrade.id == id && upgrade.phase == UpgradePhase::Rehearsing)
+        };
         self.upgrade_report =
-            keeper.rehearsal().filter(|it| is_rehearsing(it.id)).or(self.upgrade_report.take());
+            keeper.rehearsal().filter(|rehearsal| is_rehearsing(rehearsal.id)).or(self.upgrade_report.take());
         keeper.done()
     }
 

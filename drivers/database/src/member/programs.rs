@@ -52,7 +52,7 @@ impl Member {
     /// The programs of an engine that is running.
     pub(super) fn running_programs(&mut self, order: &EnsureMember) -> Programs {
         let root = self.place.sandboxes.root_of(&self.place.sandbox()).unwrap_or_else(Root::of_node);
-        let version = Some(self.note().version.clone()).filter(|it| !it.is_empty());
+        let version = Some(self.note().version.clone()).filter(|version| !version.is_empty());
         Programs { version: version.unwrap_or_else(|| order.version.clone()), root }
     }
 
@@ -62,9 +62,9 @@ impl Member {
         let running = self.site.as_ref().and_then(|site| revision(&site.programs.root));
         let wanted = order.update_to.filter(|wanted| running != Some(*wanted));
         let sources = if wanted.is_some() { self.sources(order, &order.version).await.ok() } else { None };
-        let is_here = sources.as_ref().is_some_and(|it| it.newest().and_then(revision) == wanted);
-        let chosen = sources.and_then(|it| it.choose(order, &order.version, true));
-        self.has_new_root = chosen.is_some_and(|it| revision(&it.root) == wanted);
+        let is_here = sources.as_ref().is_some_and(|sources| sources.newest().and_then(revision) == wanted);
+        let chosen = sources.and_then(|sources| sources.choose(order, &order.version, true));
+        self.has_new_root = chosen.is_some_and(|chosen| revision(&chosen.root) == wanted);
         self.refused_root = wanted.filter(|_| is_here && !self.has_new_root);
     }
 

@@ -28,7 +28,7 @@ use crate::{
 
 fn converting(order: &EnsureMember) -> Option<&Upgrade> {
     let is_primary = matches!(order.role, Role::Primary { .. });
-    order.upgrade.as_ref().filter(|it| it.phase == UpgradePhase::Converting && is_primary)
+    order.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Converting && is_primary)
 }
 
 impl Member {
@@ -36,7 +36,9 @@ impl Member {
     /// because it decides which engine may start.
     pub(super) fn settle_version(&mut self, order: &EnsureMember) -> io::Result<()> {
         let is_primary = matches!(order.role, Role::Primary { .. });
-        let is_committed = |it: &Conversion| it.is_done && it.archived_until.plus_ms(1) == order.period_since;
+        let is_committed = |conversion: &Conversion| {
+            conversion.is_done && conversion.archived_until.plus_ms(1) == order.period_since
+        };
         let conversion = self.note().conversion;
         if conversion.as_ref().is_some_and(is_committed) {
             (self.followers, self.settled) = (None, 0);
@@ -75,11 +77,11 @@ impl Member {
             (None, None) => Ok(false),
             (None, Some(failed)) => self.roll_back(order, failed.archived_until).await.map(|()| false),
             (Some(upgrade), noted) => {
-                let reported = self.upgrade_report.as_ref().filter(|it| it.id == upgrade.id);
-                let outcome = match (reported.map(|it| it.outcome.clone()), noted) {
+                let reported = self.upgrade_report.as_ref().filter(|report| report.id == upgrade.id);
+                let outcome = match (reported.map(|report| report.outcome.clone()), noted) {
                     (Some(failed @ UpgradeOutcome::Failed(_)), _) => failed,
-                    (_, Some(it)) if it.id == upgrade.id && it.is_done => {
-                        UpgradeOutcome::Converted(it.archived_until)
+                    (_, Some(noted)) if noted.id == upgrade.id && noted.is_done => {
+                        UpgradeOutcome::Converted(noted.archived_until)
                     }
                     (_, Some(_)) => UpgradeOutcome::Failed("the conversion was interrupted".into()),
                     (_, None) => match self.convert(order, upgrade).await {
@@ -183,7 +185,7 @@ impl Member {
 
     /// Returns the upgrade rehearsal that is due, once the target version's programs are on this node.
     pub(super) async fn rehearsal(&mut self, order: &EnsureMember) -> Option<Rehearsal> {
-        let upgrade = order.upgrade.as_ref().filter(|it| it.phase == UpgradePhase::Rehearsing)?;
+        let upgrade = order.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Rehearsing)?;
         let found = self.find_programs(order, &upgrade.to).await;
         match found {
             Ok(target) => Some(Rehearsal { id: upgrade.id, target, locale: order.locale.clone() }),

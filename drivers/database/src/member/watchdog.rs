@@ -149,12 +149,12 @@ async fn find_deadlocked(engine: &dyn Engine, site: &Site) -> Option<Pid> {
 /// Whether the platform's own PostgreSQL session waits for a lock or a replica, according to the process titles. Later
 /// queries queue behind it, which is no deadlock. For MariaDB, the platform opens a new session instead.
 fn is_own_session_waiting(engine: Pid) -> bool {
-    let processes = scp_sandbox::Group::of(engine).map(|it| it.processes()).unwrap_or_default();
+    let processes = scp_sandbox::Group::of(engine).map(|group| group.processes()).unwrap_or_default();
     let title = |pid: Pid| fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok();
     processes
         .into_iter()
         .filter_map(title)
-        .any(|it| it.starts_with("postgres: scp ") && it.contains(" waiting"))
+        .any(|title| title.starts_with("postgres: scp ") && title.contains(" waiting"))
 }
 
 /// Returns when consecutive checks have found the same symptom.

@@ -40,8 +40,14 @@ impl Postgres {
             None => (1, String::new()),
         };
         let count = (self.site.resources.disk_mib / 256).clamp(SEGMENTS_MIN, SEGMENTS_MAX);
-        let name =
-            |it: u64| format!("{:08X}{:08X}{:08X}", timeline_of(it, newest, &history), it >> 8, it & 0xff);
+        let name = |position: u64| {
+            format!(
+                "{:08X}{:08X}{:08X}",
+                timeline_of(position, newest, &history),
+                position >> 8,
+                position & 0xff
+            )
+        };
         Some((first..first + count).map(name).collect())
     }
 

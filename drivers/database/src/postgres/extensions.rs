@@ -17,8 +17,10 @@ impl Postgres {
         let client = self.connect(database.as_str()).await?;
         let installed = column(&client, "SELECT extname FROM pg_catalog.pg_extension").await?;
         let mut outcome = Ok(());
-        for extension in
-            order.extensions.iter().filter(|it| !installed.iter().any(|name| name == it.as_str()))
+        for extension in order
+            .extensions
+            .iter()
+            .filter(|extension| !installed.iter().any(|name| name == extension.as_str()))
         {
             let problem = if extensions::is_allowed(extension, &order.allowed_extensions) {
                 let Err(error) = install(&client, &self.extensions_dir(), extension.as_str()).await else {

@@ -195,14 +195,14 @@ fn has_dynamic_sql(script: &str) -> bool {
 /// Returns those of `names` that occur as words in a script. An operator always counts, because `IN`, `CASE`
 /// and others use one without naming it.
 fn used_by(names: &BTreeSet<String>, script: &str) -> Vec<String> {
-    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let script = script.to_ascii_lowercase();
-    let words: HashSet<&str> = script.split(|it| !is_word(it)).filter(|it| !it.is_empty()).collect();
+    let words: HashSet<&str> = script.split(|c| !is_word(c)).filter(|word| !word.is_empty()).collect();
     let is_used = |name: &&String| {
         let name = name.to_ascii_lowercase();
         match name.chars().all(is_word) {
             true => words.contains(name.as_str()),
-            false => name.chars().all(|it| it.is_ascii_punctuation()) || script.contains(&name),
+            false => name.chars().all(|c| c.is_ascii_punctuation()) || script.contains(&name),
         }
     };
     names.iter().filter(is_used).cloned().collect()

@@ -33,7 +33,9 @@ impl Postgres {
             file.read_exact_at(&mut bytes, offset).ok().map(|()| u32::from_ne_bytes(bytes))
         };
         number(offset)
-            .filter(|_| number(CONTROL_VERSION_OFFSET).is_some_and(|it| CONTROL_VERSIONS.contains(&it)))
+            .filter(|_| {
+                number(CONTROL_VERSION_OFFSET).is_some_and(|version| CONTROL_VERSIONS.contains(&version))
+            })
             .map(u64::from)
     }
 
@@ -43,8 +45,10 @@ impl Postgres {
         let defaults = [default_max_connections(self.site.resources.memory_mib), LOCKS_DEFAULT];
         std::array::from_fn(|index| {
             let (name, offset) = LIMITS[index];
-            let set =
-                settings.iter().find(|(it, _)| it.name == name).and_then(|(_, value)| value.parse().ok());
+            let set = settings
+                .iter()
+                .find(|(setting, _)| setting.name == name)
+                .and_then(|(_, value)| value.parse().ok());
             let least = self.in_control_file(offset).filter(|_| is_standby).unwrap_or_default();
             (name, set.unwrap_or(defaults[index]).max(least).to_string())
         })
@@ -54,8 +58,13 @@ impl Postgres {
     /// not start with it.
     pub(super) fn owners_settings(&self, is_standby: bool) -> Vec<(&'static str, String)> {
         let mut settings = self.site.valid_settings(Engine::Postgres);
-        settings.retain(|(it, value)| !it.needs_restart && !self.is_missing_zone(it.name, value));
-        settings.into_iter().map(|(it, value)| (it.name, value)).chain(self.limits(is_standby)).collect()
+        settings
+            .retain(|(setting, value)| !setting.needs_restart && !self.is_missing_zone(setting.name, value));
+        settings
+            .into_iter()
+            .map(|(setting, value)| (setting.name, value))
+            .chain(self.limits(is_standby))
+            .collect()
     }
 
     pub(super) async fn reload_settings(&self) -> io::Result<()> {
@@ -63,7 +72,7 @@ impl Postgres {
         self.write_login_rules()?;
         self.query("SELECT pg_reload_conf()").await?;
         let settings = self.site.valid_settings(Engine::Postgres);
-        match settings.iter().find(|(it, value)| self.is_missing_zone(it.name, value)) {
+        match settings.iter().find(|(setting, value)| self.is_missing_zone(setting.name, value)) {
             Some((_, zone)) => {
                 Err(io::Error::other(format!("its server does not know the time zone {zone}")))
             }

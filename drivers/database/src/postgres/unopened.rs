@@ -29,7 +29,7 @@ fn control_value(control: &str, label: &str) -> io::Result<u64> {
 /// middle of a copy or a rewind: PostgreSQL would refuse the promotion.
 fn consistent_end(statistics: &str, control: &str) -> io::Result<u64> {
     let range = statistics.lines().find_map(|line| line.strip_prefix("WAL statistics between "));
-    let end = range.and_then(|it| lsn(it.split_once(" and ")?.1.trim_end_matches(':')));
+    let end = range.and_then(|range| lsn(range.split_once(" and ")?.1.trim_end_matches(':')));
     let end =
         end.ok_or_else(|| io::Error::other(format!("its WAL cannot be read: {}", statistics.trim())))?;
     if end < control_value(control, "Minimum recovery ending location")?

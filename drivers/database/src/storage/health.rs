@@ -35,7 +35,8 @@ impl Requests {
         let read = || {
             let device = rustix::fs::stat(at).ok()?.st_dev;
             let text = fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
-            let fields: Vec<u64> = text.ok()?.split_whitespace().filter_map(|it| it.parse().ok()).collect();
+            let fields: Vec<u64> =
+                text.ok()?.split_whitespace().filter_map(|word| word.parse().ok()).collect();
             Some(Self { completed: fields.first()? + fields.get(4)?, in_flight: *fields.get(8)? })
         };
         read().unwrap_or_default()

@@ -46,7 +46,7 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
     let login = proxy
         .login
         .as_ref()
-        .map(|it| format!("Proxy-Authorization: Basic {}\r\n", BASE64.encode(it.as_bytes())));
+        .map(|login| format!("Proxy-Authorization: Basic {}\r\n", BASE64.encode(login.as_bytes())));
     let request = format!("{head}{}\r\n", login.unwrap_or_default());
     let exchanged = async {
         let address =
@@ -55,8 +55,10 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
         stream.set_nodelay(true)?;
         stream.write_all(request.as_bytes()).await?;
         let head = timeout(HEAD_TIMEOUT, read_head(&mut stream)).await??;
-        let status =
-            String::from_utf8_lossy(&head).split_whitespace().nth(1).and_then(|it| it.parse::<u16>().ok());
+        let status = String::from_utf8_lossy(&head)
+            .split_whitespace()
+            .nth(1)
+            .and_then(|word| word.parse::<u16>().ok());
         io::Result::Ok((stream, status.ok_or_else(|| io::Error::other("its response is not HTTP"))?, head))
     };
     exchanged.await.map_err(|error| io::Error::other(format!("cannot use the proxy {}: {error}", proxy.url)))

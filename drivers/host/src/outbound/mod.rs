@@ -38,7 +38,7 @@ pub fn proxy() -> Option<OutboundProxy> {
 
 fn setting_or(name: &str) -> Option<OutboundProxy> {
     let variable = |name: &str| {
-        [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|it| !it.is_empty())
+        [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|value| !value.is_empty())
     };
     setting().or_else(|| {
         let text = variable(name).or_else(|| variable("all_proxy"))?;
@@ -47,7 +47,11 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
         Some(OutboundProxy {
             url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
             login: login_of(&url).map(|(user, password)| format!("{user}:{password}")),
-            exceptions: exceptions.split([',', ' ']).filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            exceptions: exceptions
+                .split([',', ' '])
+                .filter(|exception| !exception.is_empty())
+                .map(str::to_owned)
+                .collect(),
             ..OutboundProxy::default()
         })
     })
@@ -67,7 +71,7 @@ pub fn login_of(url: &Url) -> Option<(String, String)> {
 
 /// The proxy's URL with its password, for programs that run no tenant's code.
 pub fn url_with_login(proxy: &OutboundProxy) -> String {
-    let Some((user, password)) = proxy.login.as_ref().and_then(|it| it.split_once(':')) else {
+    let Some((user, password)) = proxy.login.as_ref().and_then(|login| login.split_once(':')) else {
         return proxy.url.clone();
     };
     let [user, password] = [user, password].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
@@ -77,7 +81,7 @@ pub fn url_with_login(proxy: &OutboundProxy) -> String {
 /// The proxy through which a URL is reached.
 pub fn proxy_for(url: &Url) -> Option<OutboundProxy> {
     let proxy = if url.scheme() == "http" { setting_or("http_proxy") } else { proxy() };
-    proxy.filter(|it| it.serves(url.host_str().unwrap_or_default()))
+    proxy.filter(|proxy| proxy.serves(url.host_str().unwrap_or_default()))
 }
 
 /// An HTTP client that uses the proxy and trusts its CA. The CAs in `authority` (PEM) replace the system's. The caller adds a
@@ -86,20 +90,20 @@ pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
     // Fails only if the provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder()
-        .proxy(Proxy::custom(|url| proxy_for(url).map(|it| url_with_login(&it))))
+        .proxy(Proxy::custom(|url| proxy_for(url).map(|proxy| url_with_login(&proxy))))
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(concat!("scpd/", env!("CARGO_PKG_VERSION")));
-    let of_proxy = proxy().and_then(|it| it.authority).unwrap_or_default();
+    let of_proxy = proxy().and_then(|proxy| proxy.authority).unwrap_or_default();
     let bundle = format!("{}\n{of_proxy}", authority.unwrap_or_default());
-    let trusted =
-        Certificate::from_pem_bundle(bundle.as_bytes()).map_err(|it| io::Error::other(with_causes(&it)))?;
+    let trusted = Certificate::from_pem_bundle(bundle.as_bytes())
+        .map_err(|error| io::Error::other(with_causes(&error)))?;
     Ok(if authority.is_some() { client.tls_certs_only(trusted) } else { client.tls_certs_merge(trusted) })
 }
 
 /// The CAs that [`http_client`] trusts, as PEM for another program. `None` if they are only the system's.
 pub fn trusted_bundle(authority: Option<&str>) -> Option<String> {
     let own = authority.map(str::to_owned);
-    let Some(of_proxy) = setting().and_then(|it| it.authority) else { return own };
+    let Some(of_proxy) = setting().and_then(|proxy| proxy.authority) else { return own };
     let own = own.or_else(|| std::fs::read_to_string(SYSTEM_BUNDLE).ok()).unwrap_or_default();
     Some(format!("{}\n{of_proxy}", own.trim_end()))
 }

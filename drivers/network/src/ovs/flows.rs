@@ -74,10 +74,12 @@ pub(super) struct Seen {
 pub(super) fn parse(listing: &str, port: &str) -> Seen {
     let mut seen = Seen::default();
     for (matching, actions) in listing.lines().filter_map(|line| line.split_once(" actions=")) {
-        let value =
-            |name: &str| matching.split([',', ' ']).find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+        let value = |name: &str| {
+            matching.split([',', ' ']).find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+        };
         if value("table") == Some("1") && actions.strip_prefix("output:") == Some(port) {
-            seen.local = value("tun_dst").or_else(|| value("tun_ipv6_dst")).and_then(|it| it.parse().ok());
+            seen.local =
+                value("tun_dst").or_else(|| value("tun_ipv6_dst")).and_then(|text| text.parse().ok());
         }
         if value("table") == Some("2") && value("in_port") == Some(port) {
             let node = |action: &str| action.strip_prefix("set_field:")?.split_once("->")?.0.parse().ok();

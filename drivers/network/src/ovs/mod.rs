@@ -199,7 +199,7 @@ impl Ovs {
         let device = rows.iter().find(|row| row.addresses().any(|(address, _)| address == self.local));
         let datapath =
             device.map(|row| vsctl(&format!("--if-exists get bridge {} datapath_type", row.name())));
-        let found = if datapath.is_some_and(|it| it.is_ok_and(|it| it.trim() == "netdev")) {
+        let found = if datapath.is_some_and(|result| result.is_ok_and(|kind| kind.trim() == "netdev")) {
             // Require ethtool to turn off checksum offload on the routers' links, because the userspace
             // datapath does not complete checksums.
             tools::run("ethtool", &["--version"], "").map_err(|_| missing::program("ethtool", "ethtool"))?;
@@ -260,7 +260,9 @@ impl Ovs {
     /// Removes stale ports. Open vSwitch remembers ports across a reboot, and also a former mirror.
     fn remove_stale_ports(&self) -> Result<(), NetworkError> {
         let (devices, ports) = (seen::devices()?, vsctl(&format!("list-ports {BRIDGE}"))?);
-        for port in ports.lines().filter(|it| *it != VXLAN && Some(*it) != self.options.mirror.as_deref()) {
+        for port in
+            ports.lines().filter(|line| *line != VXLAN && Some(*line) != self.options.mirror.as_deref())
+        {
             match names::ovs_port_of(port) {
                 Some(_) if devices.contains_key(port) => {}
                 Some(id) => remove_ports(&[id])?,

@@ -78,7 +78,7 @@ impl Firewall {
         self.silences.retain(|peer, _| expected.contains(peer));
         if self.receiver.is_none() && !expected.is_empty() {
             self.receiver =
-                UdpSocket::bind((own, PROBE_PORT)).ok().filter(|it| it.set_nonblocking(true).is_ok());
+                UdpSocket::bind((own, PROBE_PORT)).ok().filter(|socket| socket.set_nonblocking(true).is_ok());
         }
         let Some(receiver) = &self.receiver else { return };
         for peer in expected {
@@ -118,7 +118,8 @@ impl Firewall {
         if self.resolver_failures >= FAILURES_MIN {
             blocked.extend(foreign_chain("input").map(|chain| Blocked::Resolver { chain }));
         }
-        if let Some((from, silence)) = self.silences.iter().find(|(_, it)| it.full_size >= SILENT_ROUNDS_MIN)
+        if let Some((from, silence)) =
+            self.silences.iter().find(|(_, silence)| silence.full_size >= SILENT_ROUNDS_MIN)
         {
             let is_size_limited = silence.small < SILENT_ROUNDS_MIN;
             blocked.push(Blocked::Tunnel { from: *from, is_size_limited, chain: foreign_chain("input") });
@@ -132,8 +133,10 @@ fn neighbours(round: &ProbeRound, own: IpAddr) -> (BTreeSet<IpAddr>, BTreeSet<Ip
     let (mut predecessors, mut successors) = (BTreeSet::new(), BTreeSet::new());
     for router in round.order.routers.values().filter(|router| router.lan.is_none()) {
         if router.segments.values().any(|segment| !segment.here.is_empty()) {
-            let others = router.segments.values().flat_map(|it| &it.elsewhere).map(|port| port.node);
-            let ring: BTreeSet<IpAddr> = others.filter(|it| *it != own && round.peers.contains(it)).collect();
+            let others =
+                router.segments.values().flat_map(|segment| &segment.elsewhere).map(|port| port.node);
+            let ring: BTreeSet<IpAddr> =
+                others.filter(|node| *node != own && round.peers.contains(node)).collect();
             predecessors.extend(ring.range(..own).next_back().or(ring.last()));
             successors.extend(ring.range(own..).next().or(ring.first()));
         }
@@ -179,18 +182,25 @@ fn foreign_chain(hook: &str) -> Option<String> {
     let listing = tools::run("nft", &["-j", "list", "chains"], "").unwrap_or_default();
     let listing: Value = serde_json::from_str(&listing).unwrap_or_default();
     let chains = listing["nftables"].as_array().into_iter().flatten().map(|entry| &entry["chain"]);
-    let chains = chains.filter(|it| it["hook"] == hook && it["type"] == "filter" && it["table"] != "scp");
-    let chain = chains.filter(|it| it["family"] != "bridge").min_by_key(|it| {
-        (it["policy"] != "drop", it["family"] == "ip6", it["prio"].as_i64().is_some_and(|prio| prio < 0))
+    let chains =
+        chains.filter(|chain| chain["hook"] == hook && chain["type"] == "filter" && chain["table"] != "scp");
+    let chain = chains.filter(|chain| chain["family"] != "bridge").min_by_key(|chain| {
+        (
+            chain["policy"] != "drop",
+            chain["family"] == "ip6",
+            chain["prio"].as_i64().is_some_and(|prio| prio < 0),
+        )
     });
-    let name =
-        chain.map(|it| ["family", "table", "name"].map(|key| it[key].as_str().unwrap_or("?")).join(" "));
-    if chain.is_some_and(|it| it["policy"] == "drop") { name } else { legacy_chain(hook).or(name) }
+    let name = chain
+        .map(|chain| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or("?")).join(" "));
+    if chain.is_some_and(|chain| chain["policy"] == "drop") { name } else { legacy_chain(hook).or(name) }
 }
 
 fn legacy_chain(hook: &str) -> Option<String> {
     // Check that the table is loaded first, because listing it would load it.
-    fs::read_to_string("/proc/thread-self/net/ip_tables_names").ok().filter(|it| it.contains("filter"))?;
+    fs::read_to_string("/proc/thread-self/net/ip_tables_names")
+        .ok()
+        .filter(|text| text.contains("filter"))?;
     let chain = hook.to_uppercase();
     let rules = tools::run("iptables-legacy", &["-S", &chain], "").ok()?;
     (rules.trim() != format!("-P {chain} ACCEPT")).then(|| format!("iptables-legacy {chain}"))

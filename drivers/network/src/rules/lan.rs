@@ -18,7 +18,7 @@ const FROM_LAN_MARK: &str = "0x4";
 
 /// Whether the guests lease their addresses from the LAN's own DHCP server.
 fn uses_foreign_dhcp(router: &Router) -> bool {
-    router.segments.values().flat_map(|it| &it.subnets).all(|subnet| subnet.options.has_no_dhcp)
+    router.segments.values().flat_map(|segment| &segment.subnets).all(|subnet| subnet.options.has_no_dhcp)
 }
 
 /// The rule that admits a foreign DHCP server's replies. It precedes the rule that drops the replies of DHCP
@@ -76,11 +76,10 @@ fn close_servers(inet: &mut Table, lan: &Lan) {
          meta l4proto { tcp, udp } th dport @platform_ports drop",
     );
     if !lan.reaches_servers {
-        let allowed = lan.allowed.iter().filter(|it| it.to.is_ipv4());
-        rules.extend(
-            allowed
-                .filter_map(|it| Some(format!("ip daddr {} {}accept", it.to, protocol(it.protocol, true)?))),
-        );
+        let allowed = lan.allowed.iter().filter(|allowance| allowance.to.is_ipv4());
+        rules.extend(allowed.filter_map(|allowance| {
+            Some(format!("ip daddr {} {}accept", allowance.to, protocol(allowance.protocol, true)?))
+        }));
         rules.push("drop".into());
     }
     inet.chain("to_server", Chain::new(rules));

@@ -52,7 +52,7 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let mut table = Table::default();
     let Perimeter { steps, floating, servers, platform_ports } = &around.perimeter;
     let (members4, members6): (Vec<&IpAddr>, Vec<&IpAddr>) =
-        around.members.iter().partition(|it| it.is_ipv4());
+        around.members.iter().partition(|member| member.is_ipv4());
     let forwarded = around.forwarded.iter().map(|(address, port)| format!("{address} . {port}"));
     table.set("members4", "type ipv4_addr").extend(elements(members4));
     table.set("members6", "type ipv6_addr").extend(elements(members6));
@@ -131,9 +131,9 @@ type TenantRules = fn(&Tenant) -> Vec<String>;
 fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
     let limit = |tenant: &Tenant| vec![format!("ct count over {} drop", tenant.connections_max)];
     let allowed = |tenant: &Tenant| {
-        let rules = tenant.allowed.iter().filter(|it| it.to.is_ipv4());
+        let rules = tenant.allowed.iter().filter(|allowance| allowance.to.is_ipv4());
         rules
-            .filter_map(|it| Some(format!("ip daddr {} {}accept", it.to, protocol(it.protocol, true)?)))
+            .filter_map(|rule| Some(format!("ip daddr {} {}accept", rule.to, protocol(rule.protocol, true)?)))
             .collect()
     };
     let maps: [(&str, TenantRules); 3] = [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
@@ -171,10 +171,9 @@ fn input_rules(tunnel: &str) -> Vec<String> {
         format!("udp dport {TUNNEL_PORT} drop"),
     ];
     // Only routers and the resolver's health check may use the resolver, even if other routes reach it.
-    rules.extend(
-        ["udp", "tcp"]
-            .map(|it| format!("iifname != \"lo\" ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} drop")),
-    );
+    rules.extend(["udp", "tcp"].map(|protocol| {
+        format!("iifname != \"lo\" ip daddr {TRANSIT} {protocol} dport {RESOLVER_PORT} drop")
+    }));
     rules
 }
 
@@ -190,7 +189,9 @@ fn replies_then_limit() -> Vec<String> {
 /// chain.
 fn from_guests() -> Vec<String> {
     let mut rules = replies_then_limit();
-    rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
+    rules.extend(
+        ["udp", "tcp"].map(|protocol| format!("ip daddr {TRANSIT} {protocol} dport {RESOLVER_PORT} accept")),
+    );
     // Accept traffic to the server's own floating IP. The chain `to_own` has already dropped packets to ports
     // that are not configured.
     rules.push("ip daddr @own accept".into());

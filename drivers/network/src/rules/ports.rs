@@ -44,7 +44,10 @@ fn family(range: IpRange) -> &'static str {
 /// Returns the ranges that are not contained in another range, because an nftables interval set refuses overlaps.
 pub(super) fn outermost(ranges: impl Iterator<Item = IpRange>) -> Vec<IpRange> {
     let all: BTreeSet<IpRange> = ranges.collect();
-    all.iter().copied().filter(|range| !all.iter().any(|it| it != range && it.covers(*range))).collect()
+    all.iter()
+        .copied()
+        .filter(|range| !all.iter().any(|other| other != range && other.covers(*range)))
+        .collect()
 }
 
 /// Adds a chain whose name is derived from its rules, and returns the nftables verdict that jumps to it.
@@ -110,7 +113,8 @@ pub(super) fn add_egress(bridge: &mut Table, inet: &mut Table, router: &Router) 
 }
 
 pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
-    let services = router.segments.values().flat_map(|segment| &segment.services).map(|it| it.address);
+    let services =
+        router.segments.values().flat_map(|segment| &segment.services).map(|service| service.address);
     let platform: Vec<IpAddr> = gateways(router).chain(services).collect();
     add_addresses(bridge, "platform", platform.iter().copied());
     let (mut from, mut to) = (Vec::new(), Vec::new());
@@ -177,7 +181,8 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
     // must not reach this port.
     let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned(), format!("ip saddr {METADATA} drop")];
     for word in ["ip", "ip6"] {
-        let own: Vec<_> = ranges.iter().filter(|it| family(**it) == word).map(ToString::to_string).collect();
+        let own: Vec<_> =
+            ranges.iter().filter(|range| family(**range) == word).map(ToString::to_string).collect();
         rules.push(match own.is_empty() {
             true => format!("ether type {word} drop"),
             false => format!("{word} daddr != {{ {} }} drop", own.join(", ")),

@@ -45,7 +45,7 @@ pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
     ports::add_pairs(&mut bridge, &mut inet, router);
     ports::add_listeners(&mut bridge, router);
     match &router.lan {
-        Some(it) => lan::add(&mut bridge, &mut inet, router, it),
+        Some(bridged) => lan::add(&mut bridge, &mut inet, router, bridged),
         None => clamp_segments(&mut inet, mtu),
     }
     if !router.shared.is_empty() {

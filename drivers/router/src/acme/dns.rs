@@ -27,7 +27,8 @@ impl<'a> Record<'a> {
         let name = format!("_acme-challenge.{}.", host.trim_start_matches("*."));
         let mut zone = name.as_str();
         while let Some((_, parent)) = zone.split_once('.') {
-            if query(&server.host, server.port, zone, "SOA").await?.is_some_and(|it| !it.is_empty()) {
+            if query(&server.host, server.port, zone, "SOA").await?.is_some_and(|answers| !answers.is_empty())
+            {
                 return Ok(Self { server, zone: zone.to_owned(), name: name.clone() });
             }
             zone = parent;
@@ -42,7 +43,7 @@ impl<'a> Record<'a> {
     pub(super) async fn publish(&self, value: &str) -> io::Result<()> {
         let name = &self.name;
         self.update(&format!("update delete {name} TXT\nupdate add {name} 60 TXT \"{value}\"")).await?;
-        if !self.on_primary(name, "TXT").await?.iter().any(|it| it == value) {
+        if !self.on_primary(name, "TXT").await?.iter().any(|found| found == value) {
             return Err(io::Error::other(format!(
                 "the DNS server accepted {name} but does not serve it; check that name for a CNAME, a delegation or another view"
             )));
@@ -59,7 +60,7 @@ impl<'a> Record<'a> {
                     .ok()
                     .flatten()
                 {
-                    Some(values) if values.iter().any(|it| it == value) => break,
+                    Some(values) if values.iter().any(|found| found == value) => break,
                     None if started_at.elapsed() > PROPAGATION_ASSUMED => break,
                     Some(_) if started_at.elapsed() > PROPAGATION_MAX => {
                         return Err(io::Error::other(format!(

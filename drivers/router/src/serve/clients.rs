@@ -65,7 +65,7 @@ impl Clients {
             IpAddr::V4(_) => address,
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         };
-        let is_proxy = address.is_loopback() || proxies.iter().any(|it| it.contains(address));
+        let is_proxy = address.is_loopback() || proxies.iter().any(|proxy| proxy.contains(address));
         self.permit(client, if is_proxy { usize::MAX } else { self.per_client_max })
     }
 

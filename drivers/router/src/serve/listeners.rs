@@ -92,7 +92,11 @@ impl Listeners {
         let mut ids = BTreeMap::new();
         let mut wanted = BTreeMap::new();
         for endpoint in table.services.keys().filter(|_| !is_retired) {
-            match endpoint.namespace.as_deref().map(|it| *ids.entry(it).or_insert_with(|| namespace_id(it))) {
+            match endpoint
+                .namespace
+                .as_deref()
+                .map(|namespace| *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)))
+            {
                 Some(None) => None,
                 id => wanted.insert(endpoint, id.flatten()),
             };

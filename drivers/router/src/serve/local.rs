@@ -68,7 +68,7 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
             let mut status = server.status().await?;
             status
                 .problems
-                .extend(result.err().map(|it| format!("the router rejects its configuration: {it}")));
+                .extend(result.err().map(|error| format!("the router rejects its configuration: {error}")));
             control::send(&mut stream, &status).await
         }
         ("watch", "") => {

@@ -111,8 +111,9 @@ impl Pool {
             usage.turn
         };
         let candidates = || {
-            let serving = self.members.iter().filter(|it| !it.is_draining).map(|it| &it.backend);
-            serving.filter(|backend| !tried.iter().any(|it| Arc::ptr_eq(it, backend)))
+            let serving =
+                self.members.iter().filter(|member| !member.is_draining).map(|member| &member.backend);
+            serving.filter(|backend| !tried.iter().any(|other| Arc::ptr_eq(other, backend)))
         };
         let is_usable = |backend: &&Arc<Backend>| backend.health() != Health::Unhealthy;
         let usable = candidates().filter(is_usable).count();
@@ -131,7 +132,7 @@ impl Pool {
     }
 
     pub fn has_usable_backend(&self) -> bool {
-        self.members.iter().any(|it| !it.is_draining && it.backend.health() != Health::Unhealthy)
+        self.members.iter().any(|member| !member.is_draining && member.backend.health() != Health::Unhealthy)
     }
 
     pub fn count_request(&self, status: u16, latency: Duration) {
@@ -158,8 +159,9 @@ impl Pool {
     }
 
     pub fn stats(&self) -> PoolStats {
-        let stats =
-            |it: &Arc<Backend>| (it.id.clone(), BackendStats { health: it.health(), active: it.active() });
+        let stats = |backend: &Arc<Backend>| {
+            (backend.id.clone(), BackendStats { health: backend.health(), active: backend.active() })
+        };
         PoolStats { backends: self.backends().map(stats).collect(), ..lock(&self.usage).stats.clone() }
     }
 }

@@ -83,7 +83,7 @@ impl Table {
             let (access, pool) =
                 (table.restricted.get(&owner).cloned(), restricted_pools.get(&owner).unwrap_or(&pool));
             // Forbid plain HTTP for a site that requires a login, because its session cookie needs HTTPS.
-            let allows_http = allows_http && access.as_ref().is_none_or(|it| it.groups.is_empty());
+            let allows_http = allows_http && access.as_ref().is_none_or(|access| access.groups.is_empty());
             let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(pool).cloned());
             let routes = table.routes.entry(host.clone()).or_default();
             let at = routes.partition_point(|other| other.path.len() >= path.len());
@@ -110,7 +110,9 @@ impl Table {
 
     pub fn close_backends_missing_from(&self, new: &Self) {
         let staying: HashSet<_> = new.backends().map(Arc::as_ptr).collect();
-        self.backends().filter(|it| !staying.contains(&Arc::as_ptr(it))).for_each(|it| it.close());
+        self.backends()
+            .filter(|backend| !staying.contains(&Arc::as_ptr(backend)))
+            .for_each(|backend| backend.close());
     }
 
     fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
@@ -119,8 +121,8 @@ impl Table {
 
     fn add_services(&mut self, routing: &Routing) {
         let in_ipv6 = |address: Option<SocketAddr>| {
-            let everywhere = address.filter(|it| it.ip() == Ipv4Addr::UNSPECIFIED);
-            everywhere.map(|it| SocketAddr::from((Ipv6Addr::UNSPECIFIED, it.port())))
+            let everywhere = address.filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED);
+            everywhere.map(|address| SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())))
         };
         let web = [
             (routing.http, Scheme::Http),
@@ -149,10 +151,10 @@ impl Table {
         for wanted in std::mem::take(&mut spec.backends) {
             let peer = (wanted.place.node != settings.me).then(|| self.peer(wanted.place, old, settings));
             if peer.is_none() && !self.local.contains_key(&wanted.id) {
-                let known = old.local.get(&wanted.id).filter(|it| it.is(&wanted)).cloned();
+                let known = old.local.get(&wanted.id).filter(|backend| backend.is(&wanted)).cloned();
                 self.local.insert(wanted.id.clone(), known.unwrap_or_else(|| Backend::new(&wanted, None)));
             }
-            let known = before.and_then(|pool| pool.backends().find(|it| it.is(&wanted))).cloned();
+            let known = before.and_then(|pool| pool.backends().find(|backend| backend.is(&wanted))).cloned();
             let backend = known.unwrap_or_else(|| Backend::new(&wanted, peer));
             members.push(Member { backend, is_draining: wanted.is_draining });
         }

@@ -57,8 +57,8 @@ pub(super) fn spawn(
         let opened = open_pool(&server, &pool, if is_held { HOLD_TIME } else { BACKEND_WAIT }).await?;
 
         let mut tables = server.table.subscribe();
-        let refused =
-            tables.wait_for(|table| table.services.get(&endpoint).is_some_and(|it| it.refuses(address)));
+        let refused = tables
+            .wait_for(|table| table.services.get(&endpoint).is_some_and(|service| service.refuses(address)));
         tokio::select! {
             result = opened.relay(client, Some(server.settings.limits.stream_idle_time)) => result,
             Ok(_) = refused => Err(io::ErrorKind::PermissionDenied.into()),

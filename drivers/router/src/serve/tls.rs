@@ -52,7 +52,9 @@ impl Certificates {
     }
 
     fn find(&self, host: Option<&str>) -> Option<&Arc<CertifiedKey>> {
-        let Some(host) = host.map(|it| it.trim_end_matches('.')) else { return self.for_addresses.as_ref() };
+        let Some(host) = host.map(|host| host.trim_end_matches('.')) else {
+            return self.for_addresses.as_ref();
+        };
         self.by_host.get(host).or_else(|| self.by_host.get(&format!("*.{}", host.split_once('.')?.1)))
     }
 }

@@ -84,7 +84,7 @@ impl Peer {
     pub async fn open(&self, backend: &str) -> io::Result<Channel> {
         let mut links = self.link.clone();
         loop {
-            let is_open = |link: &Option<Link>| link.as_ref().is_some_and(|it| !it.ended.is_cancelled());
+            let is_open = |link: &Option<Link>| link.as_ref().is_some_and(|link| !link.ended.is_cancelled());
             let link = links.wait_for(is_open).await.map_err(io::Error::other)?.clone();
             let Some(Link { sender, ended }) = link else { continue };
             let request = Request::post(format!("http://router/{backend}")).body(());
@@ -98,7 +98,7 @@ impl Peer {
                     return Ok(Channel { send, receive: response.into_body(), unread: Bytes::new() });
                 }
                 Ok((response, _)) => {
-                    let reason = response.headers().get(REASON).and_then(|it| it.to_str().ok());
+                    let reason = response.headers().get(REASON).and_then(|value| value.to_str().ok());
                     return Err(io::Error::other(reason.unwrap_or("its server refused").to_owned()));
                 }
                 Err(error) if error.is_reset() => return Err(io::Error::other(error)),

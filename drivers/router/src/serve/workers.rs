@@ -29,7 +29,7 @@ impl Workers {
     pub fn choose(&self) -> Handle {
         let Threads { runtimes, count_max } = &mut *lock(&self.0);
         let tasks = |runtime: &Handle| runtime.metrics().num_alive_tasks();
-        if runtimes.len() < *count_max && runtimes.iter().all(|it| tasks(it) >= TASKS_PER_THREAD) {
+        if runtimes.len() < *count_max && runtimes.iter().all(|runtime| tasks(runtime) >= TASKS_PER_THREAD) {
             match start() {
                 Ok(runtime) => runtimes.push(runtime),
                 Err(error) => {
@@ -38,12 +38,12 @@ impl Workers {
                 }
             }
         }
-        runtimes.iter().min_by_key(|it| tasks(it)).expect("the main thread is a worker").clone()
+        runtimes.iter().min_by_key(|runtime| tasks(runtime)).expect("the main thread is a worker").clone()
     }
 
     /// Checks that no worker thread hangs: returns when each has run a task.
     pub async fn probe(&self) -> io::Result<()> {
-        let tasks: Vec<_> = lock(&self.0).runtimes.iter().map(|it| it.spawn(async {})).collect();
+        let tasks: Vec<_> = lock(&self.0).runtimes.iter().map(|runtime| runtime.spawn(async {})).collect();
         for task in tasks {
             task.await?;
         }

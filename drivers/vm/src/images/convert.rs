@@ -257,7 +257,7 @@ impl Job {
     async fn receive(&self, body: impl Stream<Item = io::Result<Bytes>>) -> Result<u64, TakeError> {
         let file = tokio::fs::File::create(self.sandbox.data.join(SOURCE)).await;
         let mut file =
-            tokio::io::BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|it| self.failed(&it))?);
+            tokio::io::BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|error| self.failed(&error))?);
         let (mut body, mut received) = (std::pin::pin!(body), 0);
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(TakeError::Broken)?;
@@ -290,8 +290,9 @@ impl Job {
         let map = ["qemu-img", "map", "--output=json", "--image-opts", &source];
         let end = self.qemu_img(&map, b'\n', 0, |end, line| {
             let extent = serde_json::from_str::<Extent>(line.trim().trim_matches(['[', ']', ','])).ok();
-            let stored =
-                extent.filter(|it| it.data).and_then(|it| Some(it.offset?.saturating_add(it.length)));
+            let stored = extent
+                .filter(|extent| extent.data)
+                .and_then(|extent| Some(extent.offset?.saturating_add(extent.length)));
             *end = stored.unwrap_or(0).max(*end);
         });
         if end.await.map_err(|error| self.refused(&error))? > source_bytes {

@@ -240,8 +240,8 @@ impl Driver for Images {
         self.on_disk("looking at the images", |store| {
             let held = store.records(Kind::Held)?;
             let whole = held.into_iter().filter(|(_, content)| store.has_base(content));
-            let facts = whole.map(|(image, it)| {
-                [Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: it.digest }]
+            let facts = whole.map(|(image, held)| {
+                [Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: held.digest }]
             });
             Ok(facts.flatten().collect())
         })

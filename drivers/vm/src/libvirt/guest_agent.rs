@@ -50,7 +50,7 @@ pub(super) fn is_frozen(config: &HypervisorConfig, vm: VmId) -> bool {
 /// Thaws the guests whose freezing process was killed.
 pub(super) fn thaw_abandoned(config: &HypervisorConfig) {
     let paths = fs::read_dir(&config.run_dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    for marker in paths.filter(|path| path.extension().is_some_and(|it| it == MARKER)) {
+    for marker in paths.filter(|path| path.extension().is_some_and(|extension| extension == MARKER)) {
         let vm = marker.file_stem().and_then(|stem| stem.to_str()?.parse::<VmId>().ok());
         let is_abandoned = fs::File::open(&marker).and_then(|file| lock(file, &marker)).is_ok();
         if let Some(vm) = vm.filter(|_| is_abandoned) {

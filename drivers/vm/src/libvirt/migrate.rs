@@ -53,7 +53,7 @@ impl Senders {
     }
 
     pub(super) fn facts(&self) -> Vec<Fact> {
-        self.lock().iter().map(|(vm, it)| fact(*vm, it.epoch, it.run.borrow().clone())).collect()
+        self.lock().iter().map(|(vm, sender)| fact(*vm, sender.epoch, sender.run.borrow().clone())).collect()
     }
 
     /// Aborts the VM's outgoing migration, and waits for it to end. Until then libvirt would reject most
@@ -158,14 +158,18 @@ impl Libvirt {
     pub(super) async fn freeze_unless_sent(&self, vm: VmId) -> Option<FrozenGuest> {
         let _freezing = self.freezing.read().await;
         let is_sent =
-            self.senders.lock().get(&vm).is_some_and(|it| *it.run.borrow() == MigrationRun::Sending);
+            self.senders.lock().get(&vm).is_some_and(|sender| *sender.run.borrow() == MigrationRun::Sending);
         if is_sent { None } else { guest_agent::freeze(&self.config, vm).await }
     }
 
     async fn send(&self, order: SendVm) -> Result<MigrationRun, DriverError> {
         let (vm, epoch, doing) = (order.vm, order.epoch, format!("sending VM {}", order.vm));
-        let known =
-            self.senders.lock().get(&vm).filter(|it| it.epoch == epoch).map(|it| it.run.borrow().clone());
+        let known = self
+            .senders
+            .lock()
+            .get(&vm)
+            .filter(|sender| sender.epoch == epoch)
+            .map(|sender| sender.run.borrow().clone());
         if let Some(run) = known {
             return Ok(run);
         }

@@ -29,7 +29,9 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     let closest = format!("<cpu><arch>x86_64</arch><model>{}</model></cpu>", host.model);
     let implied = connect.baseline_cpu(&[&closest], sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES);
     let implied = implied.map(|xml| parse(&xml).required).unwrap_or_default();
-    let features = implied.union(&host.required).filter(|it| !host.disabled.contains(*it) && is_portable(it));
+    let features = implied
+        .union(&host.required)
+        .filter(|feature| !host.disabled.contains(*feature) && is_portable(feature));
     Ok(Processor {
         is_emulated,
         features: features.cloned().collect(),
@@ -47,7 +49,7 @@ fn is_portable(feature: &str) -> bool {
         pfthreshold avic v-vmsave-vmload vgif vnmi svme-addr-chk";
     !["invtsc", "pcommit"].contains(&feature)
         && !feature.starts_with("vmx")
-        && OF_SVM.split_whitespace().all(|it| it != feature)
+        && OF_SVM.split_whitespace().all(|word| word != feature)
 }
 
 /// Parses as much of the XML as is well-formed.

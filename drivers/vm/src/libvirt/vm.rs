@@ -78,7 +78,9 @@ impl Libvirt {
                         match (state == State::Paused, order.is_paused) {
                             (true, false) => self.resume(&doing, vm).await,
                             (true, true) => {
-                                self.link.run(&doing, move |it| domain::activate_disks(it, vm)).await
+                                self.link
+                                    .run(&doing, move |connection| domain::activate_disks(connection, vm))
+                                    .await
                             }
                             (false, _) => Ok(()),
                         }

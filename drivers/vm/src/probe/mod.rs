@@ -93,10 +93,13 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     let (kernel, qemu) = (kernel(), qemu_version().await?);
     let kvm_device = Path::new("/dev/kvm").exists();
     let previous = recall(&memory);
-    let failed_before =
-        previous.as_ref().is_some_and(|it| it.kvm_device && it.accelerator == Accelerator::Tcg);
-    let known = previous.filter(|it| (&it.kernel, &it.qemu, it.kvm_device) == (&kernel, &qemu, kvm_device));
-    if known.as_ref().is_some_and(|it| it.accelerator == Accelerator::Kvm) {
+    let failed_before = previous
+        .as_ref()
+        .is_some_and(|previous| previous.kvm_device && previous.accelerator == Accelerator::Tcg);
+    let known = previous.filter(|previous| {
+        (&previous.kernel, &previous.qemu, previous.kvm_device) == (&kernel, &qemu, kvm_device)
+    });
+    if known.as_ref().is_some_and(|previous| previous.accelerator == Accelerator::Kvm) {
         return Ok(Accelerator::Kvm);
     }
     let disk = guest_disk(dir).map_err(|error| format!("{}: {error}", dir.display()))?;

@@ -51,7 +51,8 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
         Some(Runtime::Ruby) => "ruby-bundler ruby-dev puma build-essential",
         Some(Runtime::Oci) | None => "",
     };
-    let has_postgis = analysis.database.as_ref().is_some_and(|it| it.extensions.contains("postgis"));
+    let has_postgis =
+        analysis.database.as_ref().is_some_and(|database| database.extensions.contains("postgis"));
     let database = match local_engine(analysis) {
         Some(Engine::Mysql) => "mariadb-server unzip",
         Some(Engine::Postgres) if has_postgis => "postgresql postgresql-postgis unzip",
@@ -124,8 +125,8 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
         [&settings.build, &settings.release]
             .into_iter()
             .flatten()
-            .filter(|it| !it.is_empty())
-            .map(|it| as_application(it)),
+            .filter(|command| !command.is_empty())
+            .map(|command| as_application(command)),
     );
     let service = |command: &str| {
         let command = serde_json::Value::from(command.replace('%', "%%").replace('$', "$$"));
@@ -135,7 +136,7 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
         )
     };
     let start = "systemctl daemon-reload\nsystemctl enable app\nsystemctl restart app\n";
-    let files = match (runtime(analysis), settings.command.as_deref().filter(|it| !it.is_empty())) {
+    let files = match (runtime(analysis), settings.command.as_deref().filter(|command| !command.is_empty())) {
         (Some(Runtime::Php | Runtime::Static), _) => {
             script += "a2enmod -q rewrite headers\na2dissite -q 000-default\na2ensite -q app\n";
             script += "systemctl daemon-reload\nsystemctl restart apache2\n";
@@ -197,7 +198,7 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
         let line = |job: &crate::CronJob| {
             let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
-            let note = zone.map(|it| format!("# This job expects: timedatectl set-timezone {it}\n"));
+            let note = zone.map(|zone| format!("# This job expects: timedatectl set-timezone {zone}\n"));
             format!(
                 "{}{fields} root /usr/local/sbin/{}",
                 note.unwrap_or_default(),
@@ -246,7 +247,7 @@ fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
         yaml.extend(
             content
                 .split(['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'])
-                .filter(|it| !it.is_empty())
+                .filter(|line| !line.is_empty())
                 .map(|line| format!("      {line}\n")),
         );
     }

@@ -91,7 +91,7 @@ impl Evidence {
         // Look for a suspect pattern first, because separating code from comments is more expensive.
         let repeats_name = || {
             let classes: Vec<String> =
-                CLASS.captures_iter(text).map(|it| it[1].to_ascii_lowercase()).collect();
+                CLASS.captures_iter(text).map(|captures| captures[1].to_ascii_lowercase()).collect();
             let names = |function: &str| {
                 let name = function.trim_end_matches('(').trim_end().rsplit([' ', '\t', '&']).next();
                 name.is_some_and(|name| classes.iter().any(|class| class.eq_ignore_ascii_case(name)))
@@ -173,22 +173,29 @@ impl Evidence {
         }
         // Ignore calls to an old database driver if the code also supports a newer one: it uses whichever
         // exists.
-        let is_old_driver =
-            |it: &Construct| it.function.starts_with("mysql_") || it.function.starts_with("mssql_");
-        self.constructs.retain(|it| {
-            !(self.defined.contains(&it.function) || (self.has_newer_driver && is_old_driver(it)))
+        let is_old_driver = |construct: &Construct| {
+            construct.function.starts_with("mysql_") || construct.function.starts_with("mssql_")
+        };
+        self.constructs.retain(|construct| {
+            !(self.defined.contains(&construct.function)
+                || (self.has_newer_driver && is_old_driver(construct)))
         });
         let files_with = |version: u8| {
-            let constructs = self.constructs.iter().filter(|it| it.removed_in == version);
-            constructs.map(|it| &it.file).collect::<BTreeSet<_>>().len()
+            let constructs = self.constructs.iter().filter(|construct| construct.removed_in == version);
+            constructs.map(|construct| &construct.file).collect::<BTreeSet<_>>().len()
         };
         let is_for_5 = files_with(7) * FILES_FOR_EACH_LEFTOVER > self.files
-            || self.constructs.iter().any(|it| it.function.starts_with("mysql_"));
-        let names_8 = constraint.is_some_and(|it| !constraint::admits(it, OLD) || MAJOR_8.is_match(it));
+            || self.constructs.iter().any(|construct| construct.function.starts_with("mysql_"));
+        let names_8 = constraint
+            .is_some_and(|constraint| !constraint::admits(constraint, OLD) || MAJOR_8.is_match(constraint));
         let need = match constraint {
-            Some(it) if constraint::needs_later(it, CURRENT) => Need::Later,
-            Some(it) if !constraint::admits(it, CURRENT) && constraint::admits(it, OLD) => Need::Php74,
-            Some(it) if !constraint::admits(it, CURRENT) && !MAJOR_8.is_match(it) => Need::Older,
+            Some(required) if constraint::needs_later(required, CURRENT) => Need::Later,
+            Some(required) if !constraint::admits(required, CURRENT) && constraint::admits(required, OLD) => {
+                Need::Php74
+            }
+            Some(required) if !constraint::admits(required, CURRENT) && !MAJOR_8.is_match(required) => {
+                Need::Older
+            }
             _ if names_8 => Need::Current,
             _ if is_for_5 && self.files_for_8 == 0 => Need::Older,
             _ if files_with(8) > self.files_for_8 => Need::Php74,
@@ -206,8 +213,8 @@ impl Evidence {
         for file in index.below("vendor").filter(is_polyfill) {
             let source = Source::read(index, file, Syntax::Php);
             let calls =
-                REMOVED.find_iter(&source.code).filter(|it| is_global_definition(&source, it.start()));
-            self.defined.extend(calls.map(|it| it.as_str().trim_end_matches('(').trim_end().to_owned()));
+                REMOVED.find_iter(&source.code).filter(|found| is_global_definition(&source, found.start()));
+            self.defined.extend(calls.map(|call| call.as_str().trim_end_matches('(').trim_end().to_owned()));
         }
     }
 }

@@ -153,7 +153,12 @@ fn shares_of_app(request: &FilesRequest, settings: &[u8]) -> Result<Shares> {
     // Drop the parser's error, because it could quote a secret.
     let settings: SavedSettings =
         serde_json::from_slice(settings).map_err(|_| anyhow!("its settings are invalid"))?;
-    match settings.objects.iter().find(|it| it.subject == request.object.subject).map(|it| &it.spec) {
+    match settings
+        .objects
+        .iter()
+        .find(|object| object.subject == request.object.subject)
+        .map(|object| &object.spec)
+    {
         Some(SavedSpec::Resource(Spec::App(app))) => Ok(Shares::of_app(&app.template)),
         _ => Err(anyhow!("it lacks the application's settings")),
     }
@@ -176,7 +181,7 @@ async fn run_job(
     progress: &Notify,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<FileRecord> {
-    let (view, mount) = DiskView::mount(order.disks.iter().map(|it| it.size_bytes).collect())?;
+    let (view, mount) = DiskView::mount(order.disks.iter().map(|disk| disk.size_bytes).collect())?;
     order.send(mount, &mut job).await?;
     let stalled = async { while timeout(STALL_MAX, progress.notified()).await.is_ok() {} };
     tokio::select! {

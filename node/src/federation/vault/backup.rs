@@ -133,16 +133,18 @@ impl Run {
             let (turn, items) =
                 (*first_turn.get_or_insert(target.turn(now)), state.backup_standings(name, now));
             let open: Vec<&ItemStanding> =
-                items.iter().filter(|it| it.is_pending && it.status.turn < turn).collect();
+                items.iter().filter(|standing| standing.is_pending && standing.status.turn < turn).collect();
             if open.is_empty() {
                 return Ok((name.clone(), items));
             }
-            if open.iter().any(|it| it.has_worker) {
+            if open.iter().any(|standing| standing.has_worker) {
                 reached_at = Instant::now();
             } else if reached_at.elapsed() > REACHED_WITHIN {
-                let fault = target.reach.values().find_map(|it| it.fault.as_ref());
+                let fault = target.reach.values().find_map(|reach| reach.fault.as_ref());
                 return Err(failed(
-                    fault.map_or("no server that may see the data reaches the partner", |it| it.why.as_str()),
+                    fault.map_or("no server that may see the data reaches the partner", |fault| {
+                        fault.why.as_str()
+                    }),
                 ));
             }
             sleep(POLL_INTERVAL).await;
@@ -152,6 +154,10 @@ impl Run {
 
 fn added_bytes(before: &State, after: &State, key: &RepositoryKey) -> u64 {
     let known = before.backups.repositories.get(key);
-    let entries = after.backups.repositories.get(key).into_iter().flat_map(|it| it.catalog.values());
-    entries.filter(|entry| !known.is_some_and(|it| it.knows(&entry.snapshot))).map(|it| it.added_bytes).sum()
+    let entries =
+        after.backups.repositories.get(key).into_iter().flat_map(|repository| repository.catalog.values());
+    entries
+        .filter(|entry| !known.is_some_and(|repository| repository.knows(&entry.snapshot)))
+        .map(|entry| entry.added_bytes)
+        .sum()
 }

@@ -103,7 +103,7 @@ impl Vaults {
         let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
         let city = known.ok_or("it has left the treaty")?.name.clone();
         let id = state.vault_treaty(&city, self.proposer.clock.now())?.1.city;
-        let hosted = state.residency.hosted_vaults.get(&city).filter(|it| it.city == id).ok_or_else(|| {
+        let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.city == id).ok_or_else(|| {
             format!("it has no vault for this city. Its administrator runs: scpctl backup vault host {city} --quota SIZE")
         })?;
         if hosted.node == self.proposer.me() {
@@ -117,10 +117,10 @@ impl Vaults {
     /// Executes a request on this node's disk.
     pub async fn use_hosted(&self, city: Name, request: VaultRequest) -> Result<VaultReply, String> {
         let (state, me) = (self.proposer.published.state(), self.proposer.me());
-        let hosted = state.residency.hosted_vaults.get(&city).filter(|it| it.node == me);
+        let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.node == me);
         let hosted = hosted.ok_or("the vault is not on this server")?;
         let country = state.nodes.get(&me).map(|node| node.profile.country);
-        if request.adds_data() && country != state.city.as_ref().map(|it| it.country) {
+        if request.adds_data() && country != state.city.as_ref().map(|city| city.country) {
             return Err("the server with the vault is no longer in the country that the treaty names".into());
         }
         let now = self.proposer.clock.now();
@@ -174,7 +174,8 @@ impl VaultExpiry {
             return Ok(());
         }
         let (store, state, now) = (store.clone(), proposer.published.state(), proposer.clock.now());
-        let keep_s_max = move |city: &Name| state.residency.hosted_vaults.get(city).map(|it| it.keep_s_max);
+        let keep_s_max =
+            move |city: &Name| state.residency.hosted_vaults.get(city).map(|vault| vault.keep_s_max);
         let removed = tokio::task::spawn_blocking(move || retention::remove_expired(&store, now, keep_s_max));
         removed.await?.context("expired files of a partner city's backup target cannot be removed")?;
         targets_expired_at_ms.store(now.0, Ordering::Relaxed);

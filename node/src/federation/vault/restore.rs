@@ -98,24 +98,24 @@ fn io_error(error: VaultError) -> io::Error {
 
 /// Whether a resource's data is lost. Also true while a backup is being written into the volume.
 fn is_lost(state: &State, id: ResourceId) -> bool {
-    state.storage.databases.get(&id).is_some_and(|it| it.is_lost())
+    state.storage.databases.get(&id).is_some_and(|database| database.is_lost())
         || state
             .storage
             .volumes
             .get(&id)
-            .is_some_and(|it| it.is_lost() || it.fill.is_some_and(|fill| !fill.is_new))
+            .is_some_and(|volume| volume.is_lost() || volume.fill.is_some_and(|fill| !fill.is_new))
 }
 
 impl Run {
     pub(super) async fn restore(&mut self, to: Option<Timestamp>) -> Result<(), VaultError> {
         let stored = self.link.list(to).await?.newest;
         let stored: BTreeMap<ResourceId, StoredBackup> =
-            stored.iter().map(|it| (it.record.object, *it)).collect();
+            stored.iter().map(|stored| (stored.record.object, *stored)).collect();
         let (state, choice) = (self.state(), RecoveryChoice { to, from: None });
         // Restore databases first, so that they can replay their logs while the volumes are fetched.
-        let mut lost: Vec<&Resource> = state.each::<Database>().map(|(it, _)| it).collect();
-        lost.extend(state.each::<Volume>().map(|(it, _)| it));
-        lost.retain(|it| is_lost(&state, it.id));
+        let mut lost: Vec<&Resource> = state.each::<Database>().map(|(resource, _)| resource).collect();
+        lost.extend(state.each::<Volume>().map(|(resource, _)| resource));
+        lost.retain(|database| is_lost(&state, database.id));
         let recovered = self.recover(&choice).await;
         let plan = self.state().recovery_plan(&choice);
         for resource in lost {
@@ -123,7 +123,7 @@ impl Run {
             let is_in_target = recovered.is_some()
                 && plan
                     .iter()
-                    .any(|it| it.subject == subject && !matches!(it.source, RecoverySource::Missing));
+                    .any(|lost| lost.subject == subject && !matches!(lost.source, RecoverySource::Missing));
             let restored = async {
                 if !is_lost(&self.state(), resource.id) {
                     return Ok(());
@@ -150,10 +150,9 @@ impl Run {
     /// pending and no target has a backup of a lost volume or database.
     async fn recover(&self, choice: &RecoveryChoice) -> Option<Result<(), VaultError>> {
         let state = self.state();
-        let has_backup = state
-            .recovery_plan(choice)
-            .iter()
-            .any(|it| matches!((it.subject, &it.source), (Subject::Resource(_), RecoverySource::Backup(_))));
+        let has_backup = state.recovery_plan(choice).iter().any(|lost| {
+            matches!((lost.subject, &lost.source), (Subject::Resource(_), RecoverySource::Backup(_)))
+        });
         let Some(running) = state.running_recovery() else {
             if !has_backup && state.backups.lineage.recovery.is_none() {
                 return None;
@@ -169,8 +168,10 @@ impl Run {
             );
         };
         let Work::Workflow(work) = &running.work else { return None };
-        let chosen = serde_json::from_str::<RecoveryChoice>(&work.parameters).ok().and_then(|it| it.to);
-        let chosen = chosen.or(state.backups.lineage.ancestors.last().and_then(|it| it.restored_to));
+        let chosen =
+            serde_json::from_str::<RecoveryChoice>(&work.parameters).ok().and_then(|choice| choice.to);
+        let chosen =
+            chosen.or(state.backups.lineage.ancestors.last().and_then(|ancestor| ancestor.restored_to));
         if choice.to.is_some() && choice.to != chosen {
             let why = format!(
                 "a recovery to another time is running. Cancel it: scpctl operation cancel {}",
@@ -215,7 +216,7 @@ impl Run {
     /// itself.
     async fn await_operation(&self, id: OperationId) -> Result<(), VaultError> {
         loop {
-            let phase = self.state().operations.get(id).map(|it| it.phase.clone());
+            let phase = self.state().operations.get(id).map(|operation| operation.phase.clone());
             let problem = match phase {
                 Some(OperationPhase::Succeeded) => return Ok(()),
                 Some(OperationPhase::Running) => {
@@ -229,7 +230,7 @@ impl Run {
             };
             let why = problem.map_or_else(
                 || "the operation has not succeeded".to_owned(),
-                |it| it.reason.unwrap_or(it.detail),
+                |problem| problem.reason.unwrap_or(problem.detail),
             );
             return Err(failed(format!("{why}. See: scpctl operation show {id}")));
         }
@@ -251,11 +252,11 @@ impl Run {
         record: Record,
         disk: Option<&File>,
     ) -> Result<(), VaultError> {
-        let size_bytes = disk.map_or(0, |it| it.bytes);
-        let data_bytes = disk.map_or(0, |it| (it.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
+        let size_bytes = disk.map_or(0, |disk| disk.bytes);
+        let data_bytes = disk.map_or(0, |disk| (disk.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
         let (id, size_mib) = (resource.id, size_bytes.div_ceil(1 << 20));
         // Grow the volume if it was enlarged after the city's state was backed up.
-        if let Some(volume) = Volume::of(&resource.spec).filter(|it| it.size_mib < size_mib) {
+        if let Some(volume) = Volume::of(&resource.spec).filter(|volume| volume.size_mib < size_mib) {
             let change = ChangeResource {
                 id,
                 basis: resource.generation,

@@ -228,7 +228,7 @@ impl Run {
         let (node, partner) = (self.proposer().me(), self.link.partner.clone());
         let command = Command::ReportVault(Box::new(ReportVault { node, partner, report }));
         let answer = self.proposer().command(Actor::Node(node), command).await;
-        answer.map(|it| it.result).map_err(|error| VaultError::Unreachable(error.to_string()))
+        answer.map(|answer| answer.result).map_err(|error| VaultError::Unreachable(error.to_string()))
     }
 
     pub(super) async fn report(&self, report: VaultReport) -> Result<(), VaultError> {

@@ -83,7 +83,7 @@ struct Secret([u8; 32]);
 impl Secret {
     /// Hashes typed input. Case, blanks and dashes are ignored, and 0, 1 and 8 are read as O, I and B.
     fn of(typed: &[u8]) -> Self {
-        let letters = typed.iter().filter(|it| it.is_ascii_alphanumeric()).map(|it| match *it {
+        let letters = typed.iter().filter(|byte| byte.is_ascii_alphanumeric()).map(|byte| match *byte {
             b'0' => b'O',
             b'1' => b'I',
             b'8' => b'B',
@@ -107,7 +107,7 @@ pub(super) async fn enable(State(daemon): State<Arc<Daemon>>) -> Result<Json<Loc
         return Ok(Json(screen.map_err(LifeError::from)?));
     }
     let mut current = daemon.setup.lock().await;
-    if let Some(valid) = current.as_ref().filter(|it| !is_void(&it.entered_city)) {
+    if let Some(valid) = current.as_ref().filter(|current| !is_void(&current.entered_city)) {
         return Ok(Json(valid.screen.clone()));
     }
     if let Some(void) = current.take() {
@@ -187,19 +187,20 @@ impl Session {
     }
 
     fn attempt_of(&self, ticket: Secret) -> Option<Attempt> {
-        self.attempt.borrow().as_ref().filter(|it| it.ticket.matches(ticket)).cloned()
+        self.attempt.borrow().as_ref().filter(|attempt| attempt.ticket.matches(ticket)).cloned()
     }
 }
 
 fn ticket_in(headers: &HeaderMap) -> Result<Secret, StatusCode> {
-    let ticket = headers.get("x-scp-setup-ticket").filter(|it| it.len() >= TICKET_BYTES_MIN);
-    ticket.map(|it| Secret::of(it.as_bytes())).ok_or(StatusCode::BAD_REQUEST)
+    let ticket = headers.get("x-scp-setup-ticket").filter(|value| value.len() >= TICKET_BYTES_MIN);
+    ticket.map(|value| Secret::of(value.as_bytes())).ok_or(StatusCode::BAD_REQUEST)
 }
 
 async fn offer(State(session): State<Arc<Session>>, headers: HeaderMap) -> Result<Json<Value>, StatusCode> {
     session.authenticate(&headers)?;
     let disks = setup_actions::unused_disks(&session.daemon).await;
-    let name = session.daemon.config.names.name.clone().or_else(|| host_name().ok()).map(|it| it.to_string());
+    let name =
+        session.daemon.config.names.name.clone().or_else(|| host_name().ok()).map(|name| name.to_string());
     // Generate a new recovery code for each response, so that someone else who has seen the setup code cannot
     // fetch the recovery code that the city will use.
     let recovery_code = RecoveryCode::generate().reveal();
@@ -221,8 +222,8 @@ async fn start(
     let is_started = session.attempt.send_if_modified(|attempt| {
         // Check again: another setup attempt may have succeeded while the request body was read, and its
         // outcome must not be overwritten.
-        let is_free =
-            !is_void(&session.entered_city) && attempt.as_ref().is_none_or(|it| it.outcome.is_some());
+        let is_free = !is_void(&session.entered_city)
+            && attempt.as_ref().is_none_or(|attempt| attempt.outcome.is_some());
         if is_free {
             *attempt = Some(Attempt { ticket, outcome: None });
         }

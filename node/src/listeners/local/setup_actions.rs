@@ -76,13 +76,13 @@ impl Done {
 /// Lists the unused disks that the setup offers to format. Empty on a server without a volume driver.
 pub(super) async fn unused_disks(daemon: &Daemon) -> Vec<v1::Device> {
     let devices = daemon.devices().await.unwrap_or_default();
-    devices.into_iter().map(device_view).filter(|it| it.in_use.is_none() && it.disk.is_none()).collect()
+    devices.into_iter().map(device_view).filter(|view| view.in_use.is_none() && view.disk.is_none()).collect()
 }
 
 pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failure> {
     let request: SetupRequest = valid("request", serde_json::from_slice(&body))?;
     let unused = unused_disks(&daemon).await;
-    if let Some(name) = request.disks.iter().find(|name| unused.iter().all(|it| it.name != **name)) {
+    if let Some(name) = request.disks.iter().find(|name| unused.iter().all(|disk| disk.name != **name)) {
         return Err(
             LifeError::Invalid { field: "disks", why: format!("{name} is not an unused disk") }.into()
         );
@@ -100,7 +100,10 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
             has_disks = false;
         }
     }
-    if daemon.member().is_some_and(|it| it.proposer.published.state().backups.lineage.recovery.is_some()) {
+    if daemon
+        .member()
+        .is_some_and(|member| member.proposer.published.state().backups.lineage.recovery.is_some())
+    {
         let readiness = match has_disks {
             true => client.report_ready().await.map_err(|error| error.to_string()),
             false => Err("a disk is missing".to_owned()),
@@ -168,7 +171,7 @@ async fn enable_encryption(client: &Client, code: &RecoveryCode) -> Result<()> {
 
 async fn add_disk(client: &Client, node: &str, device: &str) -> Result<()> {
     let is_up = async {
-        while !client.get_node(node).await.is_ok_and(|it| it.phase != v1::NodePhase::Down) {
+        while !client.get_node(node).await.is_ok_and(|node| node.phase != v1::NodePhase::Down) {
             sleep(POLL_INTERVAL).await;
         }
     };

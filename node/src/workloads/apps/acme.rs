@@ -61,20 +61,21 @@ fn after_pause(needed_at: Timestamp, failure: Option<&(Timestamp, String)>) -> T
 /// Picks the due certificate that has waited longest, so that names whose orders fail slowly do not starve
 /// the others.
 fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, String)> {
-    let has_route = |it: &Certificate| state.takers_of(&it.host).any(|(path, _)| path.is_some());
-    let ordered = state
-        .each::<Certificate>()
-        .filter(|(resource, it)| it.is_acme && (resource.project.is_none() || has_route(it)));
+    let has_route =
+        |certificate: &Certificate| state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
+    let ordered = state.each::<Certificate>().filter(|(resource, certificate)| {
+        certificate.is_acme && (resource.project.is_none() || has_route(certificate))
+    });
     let (at, resource, certificate) = ordered
-        .map(|(resource, it)| (next_order(it, resource.created_at), resource, it))
+        .map(|(resource, certificate)| (next_order(certificate, resource.created_at), resource, certificate))
         .min_by_key(|(at, ..)| *at)?;
     (at <= now).then(|| (resource.id, resource.project, certificate.host.clone()))
 }
 
 fn is_renewal(state: &State, id: ResourceId) -> bool {
-    state
-        .each::<Certificate>()
-        .any(|(resource, it)| resource.id == id && it.issued.is_some() && !it.is_interim)
+    state.each::<Certificate>().any(|(resource, certificate)| {
+        resource.id == id && certificate.issued.is_some() && !certificate.is_interim
+    })
 }
 
 impl AcmeOrders {
@@ -82,8 +83,8 @@ impl AcmeOrders {
     async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
         let state = self.0.published.state();
         let resource = state.resources.get(&ResourceKey { kind: T::KIND, id });
-        let changed = resource.and_then(|it| {
-            Some(ChangeResource { id, basis: it.generation, spec: change(T::of(&it.spec)?)? })
+        let changed = resource.and_then(|resource| {
+            Some(ChangeResource { id, basis: resource.generation, spec: change(T::of(&resource.spec)?)? })
         });
         let Some(changed) = changed else { return Ok(()) };
         Ok(self
@@ -101,7 +102,8 @@ impl AcmeOrders {
         change: impl FnOnce(&mut Certificate),
     ) -> Result<()> {
         let changed = |before: &Certificate| {
-            let mut certificate = Some(before.clone()).filter(|it| it.is_acme && it.host == host)?;
+            let mut certificate =
+                Some(before.clone()).filter(|certificate| certificate.is_acme && certificate.host == host)?;
             change(&mut certificate);
             Some(Spec::Certificate(certificate))
         };
@@ -130,10 +132,10 @@ impl AcmeOrders {
             // Store the new account unless the settings that define it have changed meanwhile. Unrelated changes must
             // not discard it, because a CA may accept an external account binding (EAB) key only once.
             let mut settings = settings.clone();
-            let current = settings.acme.as_mut().filter(|it| {
-                it.directory == acme.directory
-                    && it.contact == acme.contact
-                    && it.external_account == acme.external_account
+            let current = settings.acme.as_mut().filter(|current| {
+                current.directory == acme.directory
+                    && current.contact == acme.contact
+                    && current.external_account == acme.external_account
             })?;
             current.account = Some(account.credentials().to_owned());
             Some(Spec::AppSettings(settings))
@@ -160,7 +162,7 @@ impl AcmeOrders {
     async fn by_http(&self, order: Order, id: ResourceId, host: &str) -> Result<Issued> {
         if let Some(challenge) = order.challenge() {
             let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
-            self.change_certificate(id, host, |it| it.challenge = Some(challenge)).await?;
+            self.change_certificate(id, host, |certificate| certificate.challenge = Some(challenge)).await?;
             tokio::time::sleep(SPREAD).await;
         }
         inspected(&order.finish().await?)
@@ -208,8 +210,12 @@ impl AcmeOrders {
         // Record the result, unless a user has changed the request meanwhile.
         let record = |before: &AppSettings| {
             let mut settings = Some(before.clone()).filter(|it| it.domain == domain)?;
-            let order =
-                settings.acme.as_mut().filter(|it| it.wildcard == acme.wildcard)?.wildcard.as_mut()?;
+            let order = settings
+                .acme
+                .as_mut()
+                .filter(|current| current.wildcard == acme.wildcard)?
+                .wildcard
+                .as_mut()?;
             match outcome {
                 Ok(issued) => (*order, settings.wildcard) = (WildcardOrder::default(), Some(issued)),
                 Err(error) => order.failure = Some((now, clipped(&format!("{error:#}")))),
@@ -244,11 +250,11 @@ impl Service for AcmeOrders {
         }
         let Some((id, project, host)) = due(&state, self.0.clock.now()) else { return Ok(()) };
         let (outcome, now) = (Box::pin(self.obtain(acme, id, project, &host)).await, self.0.clock.now());
-        let record = |it: &mut Certificate| {
-            (it.challenge, it.failure) = (None, None);
+        let record = |certificate: &mut Certificate| {
+            (certificate.challenge, certificate.failure) = (None, None);
             match outcome {
-                Ok(issued) => (it.issued, it.is_interim) = (Some(issued), false),
-                Err(error) => it.failure = Some((now, clipped(&format!("{error:#}")))),
+                Ok(issued) => (certificate.issued, certificate.is_interim) = (Some(issued), false),
+                Err(error) => certificate.failure = Some((now, clipped(&format!("{error:#}")))),
             }
         };
         self.change_certificate(id, &host, record)

@@ -78,7 +78,9 @@ async fn forward(
 
 async fn resolve(host: String) -> Vec<Ipv4Addr> {
     let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0u16))).await else { return Vec::new() };
-    found.filter_map(|it| if let IpAddr::V4(address) = it.ip() { Some(address) } else { None }).collect()
+    found
+        .filter_map(|found| if let IpAddr::V4(address) = found.ip() { Some(address) } else { None })
+        .collect()
 }
 
 /// Determines the host name or address to pass to the outbound proxy.
@@ -96,8 +98,8 @@ fn destination(
         return Err(format!("the project's network rules forbid connections to {host}:{port}"));
     }
     let mut mirrors =
-        [&from.pypi, &from.npm, &from.composer].into_iter().flatten().flat_map(|it| Url::parse(it));
-    if proxy.resolves_for_builds(host) || mirrors.any(|it| it.host_str() == Some(host)) {
+        [&from.pypi, &from.npm, &from.composer].into_iter().flatten().flat_map(|url| Url::parse(url));
+    if proxy.resolves_for_builds(host) || mirrors.any(|mirror| mirror.host_str() == Some(host)) {
         return Ok(host.to_owned());
     }
     addresses.first().map(Ipv4Addr::to_string).ok_or_else(|| {

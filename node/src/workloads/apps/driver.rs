@@ -47,8 +47,11 @@ impl Applications {
             link: port.map(scp_network::tap),
             mtu: self.networks.as_ref().map_or(0, |networks| networks.mtu()),
         };
-        let shares =
-            order.mounts.iter().map(|it| it.share).chain(order.persistence.iter().map(|it| it.share));
+        let shares = order
+            .mounts
+            .iter()
+            .map(|persistence| persistence.share)
+            .chain(order.persistence.iter().map(|persistence| persistence.share));
         for share in shares.filter(|share| Some(*share) != order.local_share()) {
             let mut dir = self.shares.mount(share).await?;
             if scp_mutant::on("share-is-local") {

@@ -26,7 +26,7 @@ impl Applications {
     pub fn chap_password(&self, state: &State, export: ResourceId) -> Result<String, String> {
         let found = state.resources.get(&ResourceKey { kind: Kind::IscsiExport, id: export });
         let (project, created_at) = found
-            .and_then(|it| Some((it.project?, it.created_at)))
+            .and_then(|resource| Some((resource.project?, resource.created_at)))
             .ok_or("this server does not know the export yet: repeat the request")?;
         let name = KeyName { project, resource: export };
         self.volumes.keys().chap_password(name, created_at.0).map_err(|locked| locked.to_string())
@@ -71,9 +71,9 @@ impl IscsiProcesses {
 
     async fn serve(&self, state: &State) -> Result<()> {
         let targets = &self.apps.iscsi;
-        let wanted = state
-            .each::<IscsiExport>()
-            .filter_map(|(it, export)| Some((&it.name, self.target(state, it.id, export)?)));
+        let wanted = state.each::<IscsiExport>().filter_map(|(resource, export)| {
+            Some((&resource.name, self.target(state, resource.id, export)?))
+        });
         let wanted: Vec<_> = wanted.collect();
         let is_wanted = |volume: ResourceId| wanted.iter().any(|(_, target)| target.head.volume == volume);
         let left = targets.served().into_iter().filter(|(volume, _)| !is_wanted(*volume));
@@ -115,7 +115,7 @@ impl Service for IscsiProcesses {
         let is_same = || {
             self.known
                 .as_ref()
-                .is_some_and(|it| it.storage.volumes.ptr_eq(&self.published.state().storage.volumes))
+                .is_some_and(|known| known.storage.volumes.ptr_eq(&self.published.state().storage.volumes))
         };
         let changed = async { while is_same() && applied.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(PROBE_INTERVAL, changed).await;

@@ -61,7 +61,7 @@ struct Failure {
 
 impl Failure {
     fn after(last: Option<&Self>, why: &str, pause_max: Duration) -> Self {
-        let count = last.map_or(0, |it| it.count);
+        let count = last.map_or(0, |last| last.count);
         let pause = Backoff { first: FIRST_PAUSE, longest: pause_max }.pause(count);
         Self { count: count + 1, retry_at: Instant::now() + pause, why: format!("{why:.500}") }
     }
@@ -102,7 +102,7 @@ impl Applications {
             app: id.app,
             queued_at: Timestamp(id.queued_at_us / 1000),
             bytes: spool.bytes(*id),
-            error: failures.relay.as_ref().or(failures.mails.get(id)).map(|it| it.why.clone()),
+            error: failures.relay.as_ref().or(failures.mails.get(id)).map(|relay| relay.why.clone()),
         });
         Ok((all.len() as u64, listed.collect()))
     }
@@ -140,11 +140,15 @@ impl Service for MailQueues {
         let (state, me) = (self.proposer.published.state(), self.proposer.me());
         let mut apps = BTreeSet::from_iter(self.apps.with_spool(Spool::apps).await?);
         if state.app_settings().mail.is_some() {
-            let here = state.apps().filter(|app| app.status.instances.values().any(|it| it.node == me));
+            let here =
+                state.apps().filter(|app| app.status.instances.values().any(|instance| instance.node == me));
             apps.extend(here.map(|app| app.resource.id));
         }
         for id in apps {
-            let project = state.resources.get(&ResourceKey { kind: Kind::App, id }).and_then(|it| it.project);
+            let project = state
+                .resources
+                .get(&ResourceKey { kind: Kind::App, id })
+                .and_then(|resource| resource.project);
             let Some(project) = project else {
                 self.keys.remove(&id);
                 self.apps
@@ -205,7 +209,7 @@ impl MailDelivery {
 
     async fn deliver(&self, session: &mut Session, id: MailId) -> Result<()> {
         let note = |text: String| self.apps.instances.note(id.app, "mail", &text);
-        let attempts = lock(&self.apps.mail_failures).mails.get(&id).map_or(0, |it| it.count);
+        let attempts = lock(&self.apps.mail_failures).mails.get(&id).map_or(0, |failure| failure.count);
         let has_expired = attempts >= ATTEMPTS_MIN && age(id) > EXPIRES_AFTER;
         let mut mail = match self.apps.with_spool(move |spool| spool.read(id)).await {
             Ok(mail) => mail,
@@ -254,7 +258,7 @@ impl MailDelivery {
         let mut due: Vec<MailId> = all.iter().copied().filter(is_due).collect();
         // Try mails that have not failed first, so that one which breaks the connection does not block the
         // others.
-        due.sort_by_key(|id| failures.mails.get(id).map(|it| it.retry_at));
+        due.sort_by_key(|id| failures.mails.get(id).map(|mail| mail.retry_at));
         due
     }
 }

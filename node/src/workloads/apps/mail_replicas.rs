@@ -57,10 +57,14 @@ impl Applications {
         origin: NodeId,
         request: &RetainMail,
     ) -> io::Result<BTreeSet<MailId>> {
-        let held = self.with_spool(Spool::replicas).await?.into_iter().filter(|it| it.origin == origin);
-        let (wanted, others): (Vec<_>, Vec<_>) = held.partition(|it| request.ids.contains(&it.id));
-        self.with_spool(move |spool| others.into_iter().try_for_each(|it| spool.remove_replica(it))).await?;
-        Ok(wanted.iter().map(|it| it.id).collect())
+        let held =
+            self.with_spool(Spool::replicas).await?.into_iter().filter(|replica| replica.origin == origin);
+        let (wanted, others): (Vec<_>, Vec<_>) = held.partition(|replica| request.ids.contains(&replica.id));
+        self.with_spool(move |spool| {
+            others.into_iter().try_for_each(|replica| spool.remove_replica(replica))
+        })
+        .await?;
+        Ok(wanted.iter().map(|replica| replica.id).collect())
     }
 }
 
@@ -100,8 +104,9 @@ impl MailReplicas {
 
     /// The other nodes that are up, and have a mail queue.
     fn peers(&self, state: &State) -> Vec<NodeId> {
-        let others = state.nodes_up().filter(|it| it.id != self.proposer.me() && knows(it, Level::FOURTH));
-        others.filter(|it| it.app_support != Default::default()).map(|it| it.id).collect()
+        let others =
+            state.nodes_up().filter(|node| node.id != self.proposer.me() && knows(node, Level::FOURTH));
+        others.filter(|node| node.app_support != Default::default()).map(|node| node.id).collect()
     }
 
     async fn replicate(&mut self, state: &State, queue: &Queue) -> Result<()> {
@@ -109,16 +114,17 @@ impl MailReplicas {
         self.holders.retain(|id, (node, bytes)| {
             queue.get(id) == Some(&*bytes) && peers.contains(node) && may_hold(state, *node, id.app)
         });
-        let zone = |node: NodeId| state.nodes.get(&node).map(|it| &it.profile.zone);
-        peers.sort_by_key(|it| (self.failed_at.contains_key(it), zone(*it) == zone(self.proposer.me())));
+        let zone = |node: NodeId| state.nodes.get(&node).map(|node| &node.profile.zone);
+        peers
+            .sort_by_key(|peer| (self.failed_at.contains_key(peer), zone(*peer) == zone(self.proposer.me())));
         let is_due = |id: &MailId| {
-            !self.holders.contains_key(id) && peers.iter().any(|it| may_hold(state, *it, id.app))
+            !self.holders.contains_key(id) && peers.iter().any(|peer| may_hold(state, *peer, id.app))
         };
         let due: Vec<MailId> =
             queue.keys().rev().copied().filter(is_due).take(self.waiting.len() + BACKLOG_MAX).collect();
         let mut failure = None;
         for id in due.iter().copied() {
-            while let Some(at) = peers.iter().position(|it| may_hold(state, *it, id.app)) {
+            while let Some(at) = peers.iter().position(|peer| may_hold(state, *peer, id.app)) {
                 let Err(error) = self.copy(id, peers[at]).await else { break };
                 self.failed_at.insert(peers.remove(at), Instant::now());
                 failure = Some(error.context("queued mail has no replica"));
@@ -169,7 +175,7 @@ impl MailReplicas {
     async fn take_over(&mut self, state: &State) -> io::Result<()> {
         let since = |node: NodeId| self.down_since.get(&node).copied().unwrap_or_else(Instant::now);
         self.down_since =
-            state.nodes.values().filter(|it| !it.is_up()).map(|it| (it.id, since(it.id))).collect();
+            state.nodes.values().filter(|node| !node.is_up()).map(|node| (node.id, since(node.id))).collect();
         for replica in self.apps.with_spool(Spool::replicas).await? {
             let stays_down =
                 self.down_since.get(&replica.origin).is_some_and(|at| at.elapsed() > TAKEOVER_AFTER);

@@ -231,8 +231,8 @@ impl Applications {
 
     fn leased_shares(&self) -> Vec<ResourceId> {
         let mut leases = scp_host::lock(&self.share_leases);
-        leases.retain(|it| it.strong_count() > 0);
-        leases.iter().filter_map(Weak::upgrade).map(|it| *it).collect()
+        leases.retain(|lease| lease.strong_count() > 0);
+        leases.iter().filter_map(Weak::upgrade).map(|lease| *lease).collect()
     }
 
     /// Unmounts all shares before the server powers off. Otherwise systemd would wait for a mount whose NFS
@@ -303,7 +303,11 @@ impl Applications {
             .into_iter()
             .filter(|(name, _)| !name.starts_with("share-") && !name.starts_with("iscsi-"));
         pools
-            .map(|(name, it)| PoolTraffic { name, requests: it.requests, latency_sum_us: it.latency_sum_us })
+            .map(|(name, pool)| PoolTraffic {
+                name,
+                requests: pool.requests,
+                latency_sum_us: pool.latency_sum_us,
+            })
             .collect()
     }
 

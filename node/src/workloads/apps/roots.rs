@@ -44,7 +44,8 @@ pub(super) struct RootBuilder {
 impl RootBuilder {
     fn next_due(&self) -> Option<RootSpec> {
         let state = self.proposer.published.state();
-        let is_mine = |root: &RootSpec| state.builder_of(root).is_some_and(|it| it.id == self.proposer.me());
+        let is_mine =
+            |root: &RootSpec| state.builder_of(root).is_some_and(|builder| builder.id == self.proposer.me());
         let due = freshness::is_caught_up(&self.fresh).then(|| state.roots_due(self.proposer.clock.now()))?;
         due.into_iter().find(is_mine)
     }
@@ -54,8 +55,8 @@ impl RootBuilder {
         let mirror = state.app_settings().registries.debian.as_deref();
         let build = self.apps.instances.root_build(root, mirror).await?;
         let versions = build.versions().await?;
-        let known = state.apps.roots.get(root).and_then(|it| it.revision);
-        if known.is_some_and(|it| it.versions == versions) && state.root_archive(root).is_some() {
+        let known = state.apps.roots.get(root).and_then(|root| root.revision);
+        if known.is_some_and(|known| known.versions == versions) && state.root_archive(root).is_some() {
             return Ok(RootOutcome::Unchanged);
         }
         tracing::info!(%root, "building a runtime from Debian's packages");
@@ -105,7 +106,7 @@ impl RootLinks {
     /// Unpacks a root file system and returns its directory, or `None` if its archive is not on this node yet.
     async fn unpack(&self, state: &State, root: &RootSpec) -> Result<Option<PathBuf>> {
         let image = state.root_archive(root).and_then(|id| state.compute.images.get(&id));
-        let Some(image) = image.filter(|it| it.holders().any(|node| node == self.proposer.me())) else {
+        let Some(image) = image.filter(|image| image.holders().any(|node| node == self.proposer.me())) else {
             return Ok(None);
         };
         let (apps, digest) = (&self.apps, image.content.digest);
@@ -144,8 +145,9 @@ impl Service for RootLinks {
             });
             outcome = outcome.and(linked.with_context(|| format!("cannot unpack the runtime {root}")));
         }
-        let is_wanted =
-            |name: &str| in_use.iter().any(|it| it.name.as_str() == name && state.root_archive(it).is_some());
+        let is_wanted = |name: &str| {
+            in_use.iter().any(|root| root.name.as_str() == name && state.root_archive(root).is_some())
+        };
         for entry in fs::read_dir(&links).into_iter().flatten().flatten() {
             if !is_wanted(entry.file_name().to_string_lossy().trim_end_matches(Root::REFUSED)) {
                 fs::remove_file(entry.path())?;
@@ -164,7 +166,7 @@ impl Service for RootLinks {
 /// a name that marks it as refused, so that database members keep their current binaries and report the problem.
 fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
     let refused = format!("{name}{}", Root::REFUSED);
-    let is_linked = Root::named(links, name).is_some_and(|it| it.tree == tree);
+    let is_linked = Root::named(links, name).is_some_and(|root| root.tree == tree);
     if !is_linked && Recipe::named(name).is_some_and(|recipe| lacks_engine(recipe, tree)) {
         return link(links, &refused, tree);
     }
@@ -175,7 +177,7 @@ fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
 fn lacks_engine(recipe: &Recipe, tree: &Path) -> bool {
     let Some(program) = recipe.engine_program() else { return false };
     let path = tree.join(root::DPKG_STATUS);
-    let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+    let is_file = path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
     let status = if is_file { fs::read_to_string(path).unwrap_or_default() } else { String::new() };
     tree.join(program).symlink_metadata().is_err() || recipe.other_version(&status).is_some()
 }
@@ -209,11 +211,11 @@ fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> St
     let Some(node) = state.nodes.get(&me) else { return String::new() };
     let running = state.units_on(me).filter_map(|unit| match unit {
         Unit::Instance(key) => {
-            let instance = state.instance(key).filter(|it| it.root().is_none())?;
+            let instance = state.instance(key).filter(|instance| instance.root().is_none())?;
             state.app(key.app)?.status.releases.get(&instance.release)?.template.program.root_spec()?.recipe()
         }
         Unit::Member(id) => {
-            let status = state.storage.databases.get(&id).filter(|it| !it.is_dormant)?;
+            let status = state.storage.databases.get(&id).filter(|status| !status.is_dormant)?;
             status
                 .members
                 .get(&me)?
@@ -231,6 +233,6 @@ fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> St
         format!("{package} {} {}\n", recipe.version, recipe.name())
     };
     let lines: BTreeSet<String> =
-        running.chain(unbuilt).filter(|it| state.node_has(node, it)).map(line).collect();
+        running.chain(unbuilt).filter(|root| state.node_has(node, root)).map(line).collect();
     lines.into_iter().collect()
 }

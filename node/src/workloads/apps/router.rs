@@ -85,7 +85,7 @@ impl RouterConfiguration {
 async fn open_keys(state: &State, keyring: &Keyring, certificates: &mut Vec<HostCertificate>) -> Result<()> {
     let holders = state.resources_of(Kind::Certificate).chain(state.resources_of(Kind::AppSettings));
     let owners: BTreeMap<&[u8], _> = holders
-        .flat_map(|it| it.spec.secrets().into_iter().map(|secret| (secret, key_of(it.project))))
+        .flat_map(|holder| holder.spec.secrets().into_iter().map(|secret| (secret, key_of(holder.project))))
         .collect();
     for certificate in certificates.iter_mut() {
         let Some(key) = owners.get(certificate.key.as_bytes()) else { continue };
@@ -189,7 +189,9 @@ impl RouterCertificates {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
         let papers = match self.issuer.has_key() {
-            true => self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|it| it.why),
+            true => {
+                self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|error| error.why)
+            }
             false => ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await,
         };
         Ok(HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?)
@@ -198,7 +200,7 @@ impl RouterCertificates {
     fn publish(&self) -> Result<()> {
         self.latest.send_replace(for_router(&self.identities));
         let stored: BTreeMap<&String, &str> =
-            self.identities.iter().map(|(name, it)| (name, it.pem())).collect();
+            self.identities.iter().map(|(name, identity)| (name, identity.pem())).collect();
         self.file.parent().map_or(Ok(()), scp_host::file::make_dir)?;
         Ok(scp_host::file::replace(&self.file, &serde_json::to_vec(&stored)?)?)
     }
@@ -216,7 +218,7 @@ impl Service for RouterCertificates {
         let is_due = |name: &&String| {
             self.identities
                 .get(*name)
-                .is_none_or(|it| it.is_due(now) || is_replaced(&state, &it.authority_pem()))
+                .is_none_or(|identity| identity.is_due(now) || is_replaced(&state, &identity.authority_pem()))
         };
         let due: Vec<&String> = names.iter().filter(is_due).take(CERTIFIED_A_ROUND_MAX).collect();
         let (mut issued, mut outcome) = (Vec::new(), Ok(()));

@@ -72,13 +72,17 @@ impl ShareProcesses {
         let units = state.units_on(self.me).chain(state.evictions_on(self.me).map(|eviction| eviction.unit));
         let apps =
             units.filter_map(|unit| if let Unit::Instance(key) = unit { state.app(key.app) } else { None });
-        apps.flat_map(|app| app.status.releases.values()).flat_map(|it| mounted_by(&it.template)).collect()
+        apps.flat_map(|app| app.status.releases.values())
+            .flat_map(|release| mounted_by(&release.template))
+            .collect()
     }
 
     async fn serve(&self, state: &State) -> Result<()> {
         let (shares, wanted) = (&self.apps.shares, self.servers(state));
-        let left =
-            shares.served().into_iter().filter(|(volume, _)| wanted.iter().all(|it| it.volume != *volume));
+        let left = shares
+            .served()
+            .into_iter()
+            .filter(|(volume, _)| wanted.iter().all(|mount| mount.volume != *volume));
         let stopped = join_all(left.map(|(volume, _)| shares.stop_serving(volume)).collect::<Vec<_>>());
         let served = join_all(wanted.iter().map(|server| shares.serve(server)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);

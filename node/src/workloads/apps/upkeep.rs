@@ -67,9 +67,10 @@ impl Upkeep {
                 self.published.clone(),
             ));
         }
-        let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|it| &it.authority));
+        let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|proxy| &proxy.authority));
         let ca_pem = authorities.map(String::as_str).collect::<Vec<_>>().join("\n");
-        let (mail, proxy_exceptions) = (state.app_settings().mail.clone(), proxy.map(|it| it.exceptions));
+        let (mail, proxy_exceptions) =
+            (state.app_settings().mail.clone(), proxy.map(|proxy| proxy.exceptions));
         self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
@@ -90,8 +91,9 @@ impl Upkeep {
         let releases = state.apps().flat_map(|app| {
             app.status.releases.values().rev().filter(|release| release.phase.was_live()).take(2)
         });
-        let images =
-            releases.flat_map(|it| [it.code, it.root]).filter_map(|id| state.compute.images.get(&id?));
+        let images = releases
+            .flat_map(|release| [release.code, release.root])
+            .filter_map(|id| state.compute.images.get(&id?));
         images
             .filter(|image| image.replicas.contains_key(&self.me))
             .map(|image| image.content.digest)
@@ -122,7 +124,7 @@ impl Service for Upkeep {
         // Remove logs from a node where their project's policy forbids them, because logs are project data too.
         let owners = state
             .log_owners()
-            .filter(|it| state.nodes.get(&self.me).is_none_or(|me| state.may_log_on(it, me)));
+            .filter(|owner| state.nodes.get(&self.me).is_none_or(|me| state.may_log_on(owner, me)));
         let (owners, archives) = (owners.map(|owner| owner.id).collect(), self.kept_archives(&state));
         let (apps, packages_changed_at) = (self.apps.clone(), packages_changed_at());
         let has_new_packages =

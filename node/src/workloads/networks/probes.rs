@@ -60,7 +60,7 @@ impl NetworkProbes {
         let Some(node) = state.nodes.get(&self.proposer.me()) else { return };
         let found = state.each::<ExternalNetwork>().filter_map(|(resource, external)| {
             let verdict =
-                uplinks.iter().position(|it| it.range == external.range).and_then(|at| verdicts[at]);
+                uplinks.iter().position(|uplink| uplink.range == external.range).and_then(|at| verdicts[at]);
             Some((resource.id, verdict.or(node.uplinks.get(&resource.id).copied())?))
         });
         let found: BTreeMap<_, _> = found.collect();
@@ -75,7 +75,7 @@ impl NetworkProbes {
 /// Nodes that lack WireGuard while encryption is on get a separate warning instead.
 fn tunnel_peers(state: &State, me: NodeId) -> BTreeSet<IpAddr> {
     let takes_part = |node: &&Node| {
-        node.tunnels.as_ref().is_some_and(|it| it.back_end != TunnelBackEnd::OvsUserspace)
+        node.tunnels.as_ref().is_some_and(|tunnels| tunnels.back_end != TunnelBackEnd::OvsUserspace)
             && (node.wireguard_key().is_some() || state.tunnel_encryption() != TunnelEncryption::On)
     };
     if state.level < Level::FOURTH || state.nodes.get(&me).filter(takes_part).is_none() {

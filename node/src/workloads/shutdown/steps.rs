@@ -73,7 +73,7 @@ impl Node {
     pub(super) async fn stop_instances(&self) {
         let state = self.proposer.published.state();
         let can_repeat = |key: &InstanceKey| {
-            state.instance(*key).is_some_and(|it| matches!(it.job, Job::Web(_) | Job::Build))
+            state.instance(*key).is_some_and(|instance| matches!(instance.job, Job::Web(_) | Job::Build))
         };
         let remove = |key: InstanceKey| Op::RemoveUnit { unit: Unit::Instance(key), epoch: key.epoch };
         let all_ended = async {

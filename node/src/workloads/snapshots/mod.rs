@@ -86,7 +86,8 @@ impl Snapshots {
         for &id in volumes {
             let has_data =
                 |contents| state.is_reverting(id) || state.is_written(id) && contents != Contents::Untouched;
-            let Some(status) = state.storage.volumes.get(&id).filter(|it| has_data(it.contents)) else {
+            let Some(status) = state.storage.volumes.get(&id).filter(|status| has_data(status.contents))
+            else {
                 return Ok(None);
             };
             if status.snapshots.len() >= SNAPSHOTS_MAX {
@@ -122,8 +123,9 @@ impl Snapshots {
         let state = self.proposer.published.state();
         let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(error.to_string()))?;
         let status = state.storage.volumes.get(&volume);
-        let mut holders =
-            status.and_then(|it| Some(state.snapshot_sources(it, it.snapshot(id)?))).unwrap_or_default();
+        let mut holders = status
+            .and_then(|status| Some(state.snapshot_sources(status, status.snapshot(id)?)))
+            .unwrap_or_default();
         holders.sort_by_key(|node| *node != self.proposer.me());
         let mut failure = ClusterError::NotFound { why: "no server that is up has the snapshot".into() };
         for from in peers(&state, &holders) {
@@ -140,7 +142,7 @@ impl Snapshots {
     async fn attempt(&self, order: TakeSnapshot) -> Result<Option<TakenSnapshot>, String> {
         let state = self.proposer.published.state();
         let head = order.volumes.iter().find_map(|id| state.storage.volumes.get(id)?.head);
-        match head.map(|it| it.node).filter(|node| *node != self.proposer.me()) {
+        match head.map(|head| head.node).filter(|node| *node != self.proposer.me()) {
             None => answer(&self.proposer, &self.engines, &order).await,
             Some(node) => {
                 let reply = wire::call(&*self.proposer.transport, node, order, ANSWER_TIMEOUT).await;
@@ -165,7 +167,7 @@ impl Snapshots {
 
     async fn take_begun(&self, order: &TakeSnapshot, id: ImageId, index: u64) -> io::Result<TakenSnapshot> {
         let state = self.proposer.published.state();
-        if let Some(volume) = order.volumes.iter().find(|it| !state.has_snapshot(**it, id)) {
+        if let Some(volume) = order.volumes.iter().find(|volume| !state.has_snapshot(**volume, id)) {
             return Err(about(&state, *volume, "it is being reverted, restored or deleted"));
         }
         // Freeze the guest before holding writes, because freezing makes it flush its own writes.
@@ -182,7 +184,13 @@ impl Snapshots {
         self.report(reports?).await?;
         let now = self.proposer.published.state();
         for volume in &order.volumes {
-            if now.storage.volumes.get(volume).and_then(|it| it.snapshot(id)).is_none_or(|it| !it.is_taken) {
+            if now
+                .storage
+                .volumes
+                .get(volume)
+                .and_then(|volume| volume.snapshot(id))
+                .is_none_or(|snapshot| !snapshot.is_taken)
+            {
                 return Err(about(&now, *volume, "its head was replaced meanwhile"));
             }
         }
@@ -256,7 +264,7 @@ impl Snapshots {
         if !matches!(taken, Ok(Ok(Some(_)))) {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
             self.report(for_each(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner))).await?;
-        } else if state.app(key.app).is_some_and(|it| !it.spec.template.databases.is_empty()) {
+        } else if state.app(key.app).is_some_and(|app| !app.spec.template.databases.is_empty()) {
             // Wait for the next second. MariaDB restores only to whole seconds, so the new release must not
             // write in the snapshot's second.
             sleep(Duration::from_millis(1000 - self.proposer.clock.now().0 % 1000)).await;
@@ -275,7 +283,7 @@ fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, Snap
         && instance.job.merges()
         && new.persistence.is_some()
         && (old.package, &old.program) != (new.package, &new.program)
-        && state.storage.volumes.get(&share)?.snapshots.iter().all(|it| it.owner != owner);
+        && state.storage.volumes.get(&share)?.snapshots.iter().all(|snapshot| snapshot.owner != owner);
     is_due.then_some((share, owner))
 }
 

@@ -64,17 +64,19 @@ impl Snapshots {
     /// Makes one attempt, and reports its success or a lasting failure.
     pub(super) async fn revert(&self, step: Step, failures: u32, live: &LiveNodes) -> io::Result<()> {
         let (state, Step { volume, head, is_checked }) = (self.proposer.published.state(), step);
-        let Some(status) = state.storage.volumes.get(&volume).filter(|it| it.epoch == head) else {
+        let Some(status) = state.storage.volumes.get(&volume).filter(|volume| volume.epoch == head) else {
             return Ok(());
         };
-        let Some(revert) = status.reverting.filter(|it| it.is_checked == is_checked) else { return Ok(()) };
+        let Some(revert) = status.reverting.filter(|revert| revert.is_checked == is_checked) else {
+            return Ok(());
+        };
         if revert.of.is_none() && status.revert_fault == Some(RevertFault::NoSpace) {
             tokio::time::sleep(IMAGE_SPACE_PAUSE).await;
         }
         let (node, free_bytes) = fullest(&state, status, live).unwrap_or((self.proposer.me(), u64::MAX));
         let to = Destination { volume, head, is_blank: revert.is_blank, free_bytes };
         let mut outcome = self.execute(&state, to, revert).await;
-        if to.is_blank && outcome.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
+        if to.is_blank && outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
             // Data from an earlier attempt will be overwritten, so count its space as free and retry.
             let written = self.data_bytes(&state, volume, node).await.unwrap_or(0);
             if written > 0 {
@@ -107,7 +109,7 @@ impl Snapshots {
         let from = peers(state, &[node]).pop().ok_or_else(|| failed("the server has left"))?;
         let frozen = driver(&self.engines)?.freeze(lineage(state, volume), from).await?;
         let segments = frozen.segments(&SegmentMap::default()).await?;
-        Ok(segments.iter().map(|it| it.length).sum())
+        Ok(segments.iter().map(|segment| segment.length).sum())
     }
 
     async fn execute(&self, state: &State, to: Destination, revert: Revert) -> io::Result<()> {

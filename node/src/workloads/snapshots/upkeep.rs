@@ -103,7 +103,7 @@ impl Service for SnapshotUpkeep {
                 }
             }
         }
-        let error = self.tasks.values().find_map(|it| it.error.borrow().clone());
+        let error = self.tasks.values().find_map(|task| task.error.borrow().clone());
         error.or_else(|| self.replicas_error.clone()).map_or(Ok(()), |error| Err(anyhow!(error)))
     }
 
@@ -117,13 +117,18 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
     for unit in state.units_on(me) {
         let (Unit::Replica(volume) | Unit::Head(volume)) = unit else { continue };
         let Some(status) = state.storage.volumes.get(&volume) else { continue };
-        if let Some((it, head)) = status.reverting.zip(status.head.filter(|it| it.node == me))
+        if let Some((it, head)) = status.reverting.zip(status.head.filter(|head| head.node == me))
             && revert::is_due(state, it, me)
         {
             due.push(Task::Revert(revert::Step { volume, head: head.epoch, is_checked: it.is_checked }));
         }
-        let copied = status.snapshots.iter().filter(|it| state.snapshot_copier(status, it) == Some(me));
-        due.extend(copied.filter_map(|it| Some(Task::Copy { volume, id: it.id, image: it.image()? })));
+        let copied =
+            status.snapshots.iter().filter(|snapshot| state.snapshot_copier(status, snapshot) == Some(me));
+        due.extend(
+            copied.filter_map(|snapshot| {
+                Some(Task::Copy { volume, id: snapshot.id, image: snapshot.image()? })
+            }),
+        );
     }
     due
 }
@@ -156,11 +161,12 @@ fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
 /// rollback would otherwise pick an older snapshot, with outdated data.
 fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
     let SnapshotOwner::Release { app, live, .. } = snapshots[index].owner else { return false };
-    let release_of = |it: &VolumeSnapshot| {
-        let SnapshotOwner::Release { app: owner, live: release, .. } = it.owner else { return None };
+    let release_of = |snapshot: &VolumeSnapshot| {
+        let SnapshotOwner::Release { app: owner, live: release, .. } = snapshot.owner else { return None };
         (owner == app).then_some(release)
     };
-    let hides_older = snapshots[..index].iter().any(|it| it.is_taken && release_of(it) == Some(live));
+    let hides_older =
+        snapshots[..index].iter().any(|snapshot| snapshot.is_taken && release_of(snapshot) == Some(live));
     !snapshots[index].is_taken
         && snapshots[index + 1..].iter().filter_map(release_of).any(|later| later == live || !hides_older)
 }
@@ -181,10 +187,11 @@ impl Snapshots {
             // the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
             wanted.push(WantedSnapshot { id: id.0.as_u128(), sources: peers(state, &sources) });
-            let complete =
-                held.iter().find(|it| it.id == id.0.as_u128() && it.state == SnapshotState::Complete);
+            let complete = held
+                .iter()
+                .find(|snapshot| snapshot.id == id.0.as_u128() && snapshot.state == SnapshotState::Complete);
             let is_held = complete.is_some();
-            if let Some(saved_mib) = complete.map(|it| it.saved_bytes.div_ceil(1 << 20))
+            if let Some(saved_mib) = complete.map(|snapshot| snapshot.saved_bytes.div_ceil(1 << 20))
                 && snapshot.holders.first() == Some(&me)
                 && saved_mib.abs_diff(snapshot.saved_mib) > snapshot.saved_mib / 8
             {

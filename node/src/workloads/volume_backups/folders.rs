@@ -182,9 +182,11 @@ async fn find_and_prepare(
     seen.retain(|(node, _)| ban(*node).is_none());
     let state = proposer.published.state();
     let known = seen.iter().find_map(|(_, found)| {
-        let mut sharing = state.each::<BackupSchedule>().filter(|(_, it)| Some(it.repository) == *found);
-        sharing
-            .find_map(|(resource, it)| Some((it.repository, keys::of_schedule(keyring, resource, it).ok()?)))
+        let mut sharing =
+            state.each::<BackupSchedule>().filter(|(_, schedule)| Some(schedule.repository) == *found);
+        sharing.find_map(|(resource, schedule)| {
+            Some((schedule.repository, keys::of_schedule(keyring, resource, schedule).ok()?))
+        })
     });
     if let Some(known) = known {
         return Ok(known);

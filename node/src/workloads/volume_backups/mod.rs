@@ -120,7 +120,9 @@ impl VolumeBackups {
             return BTreeMap::new();
         }
         let now = self.proposer.clock.now();
-        let all = state.schedules_to_run(self.me(), now).filter(|(_, it)| !running.contains(&it.repository));
+        let all = state
+            .schedules_to_run(self.me(), now)
+            .filter(|(_, schedule)| !running.contains(&schedule.repository));
         let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();
         for (resource, schedule) in all {
             by_repository.entry(schedule.repository).or_default().push(resource.id);
@@ -143,7 +145,7 @@ impl VolumeBackups {
         let state = self.proposer.published.state();
         let Some(here) = state.nodes.get(&self.me()) else { return false };
         let mut due = state.backups_due(resource, schedule, self.proposer.clock.now()).into_iter();
-        due.any(|it| state.forbids(Holding::VolumeBackup(it.resource.id), here, state.time).is_some())
+        due.any(|due| state.forbids(Holding::VolumeBackup(due.resource.id), here, state.time).is_some())
     }
 
     async fn run(&self, id: ResourceId) {
@@ -180,7 +182,7 @@ impl VolumeBackups {
             return;
         }
         let is_erased =
-            resource.project.is_some_and(|it| self.proposer.published.state().is_being_erased(it));
+            resource.project.is_some_and(|project| self.proposer.published.state().is_being_erased(project));
         let ended = if is_erased { self.erase(id).await } else { self.save_all(id).await };
         if let Err(error) = ended {
             tracing::warn!(%error, schedule = %id, "a run of backups ended early");
@@ -325,7 +327,7 @@ impl VolumeBackups {
             Some(frozen) => (due.volume.at, frozen),
             None => {
                 let captured = volume_capture::freeze(&self.proposer, &self.node.engines, id).boxed().await;
-                captured.map(|it| (it.at, it.frozen)).map_err(failed)?
+                captured.map(|captured| (captured.at, captured.frozen)).map_err(failed)?
             }
         };
         let (size_bytes, workspace) = (frozen.size_bytes(), self.node.workspace().await.map_err(failed)?);

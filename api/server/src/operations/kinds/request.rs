@@ -41,7 +41,7 @@ pub(crate) fn attach_files(call: &Call, request: &mut Request, work: &mut Workfl
 
 pub(super) fn archive(call: &Call, project: Option<ProjectId>, id: &str) -> Result<ImageId, Problem> {
     let found = id.parse().ok().and_then(|id: ImageId| call.state.compute.images.get(&id));
-    let own = found.filter(|it| it.is_archive && Some(it.project) == project).map(|it| it.id);
+    let own = found.filter(|image| image.is_archive && Some(image.project) == project).map(|image| image.id);
     own.ok_or_else(|| {
         Problem::not_found("file", id).remedy("Upload it again: a file waits an hour for its operation.")
     })

@@ -89,10 +89,11 @@ impl Adapter<'_> {
             }
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => return Ok(()),
         };
-        used.retain(|it| {
-            matches!(it.kind, Kind::Volume | Kind::Database) || it.kind == Kind::Network && self.is_proof()
+        used.retain(|used| {
+            matches!(used.kind, Kind::Volume | Kind::Database)
+                || used.kind == Kind::Network && self.is_proof()
         });
-        let Some(shared) = used.into_iter().find(|it| self.id(it.kind, it.id) == it.id) else {
+        let Some(shared) = used.into_iter().find(|used| self.id(used.kind, used.id) == used.id) else {
             return Ok(());
         };
         Err(Problem::new(Code::NotFound, format!("{} cannot be copied", title(record)))
@@ -122,7 +123,11 @@ impl Adapter<'_> {
             SavedSpec::Resource(Spec::Network(network)) => network.external = None,
             SavedSpec::Resource(Spec::Subnet(subnet)) => self.unbridge(subject, subnet),
             SavedSpec::Resource(Spec::Volume(volume)) => {
-                volume.share.iter_mut().filter(|_| self.shares_networks()).for_each(|it| it.address = None);
+                volume
+                    .share
+                    .iter_mut()
+                    .filter(|_| self.shares_networks())
+                    .for_each(|share| share.address = None);
                 if self.is_proof() {
                     // Make the test VM own the disk, so that the disk is deleted with the VM. The operation's
                     // cleanup alone is not enough, because a running VM is deleted only after that cleanup.
@@ -184,7 +189,7 @@ impl Adapter<'_> {
     }
 
     fn copy_port(&self, port: &mut Port) {
-        port.mac = port.mac.map(|it| self.other_mac(it));
+        port.mac = port.mac.map(|mac| self.other_mac(mac));
         port.addresses.clear();
         port.options.address_pairs.clear();
         port.options.has_exact_addresses = false;
@@ -193,7 +198,7 @@ impl Adapter<'_> {
     /// Gives the copy of a bridged subnet an address range that RFC 2544 reserves for tests, because only a
     /// bridged network may use the LAN's range.
     fn unbridge(&self, subject: Subject, subnet: &mut Subnet) {
-        let network = self.saved(Kind::Network, subnet.network).map(|it| &it.spec);
+        let network = self.saved(Kind::Network, subnet.network).map(|record| &record.spec);
         if subnet.range.is_ipv4()
             && matches!(network, Some(SavedSpec::Resource(Spec::Network(it))) if it.external.is_some())
         {
@@ -220,7 +225,7 @@ impl Adapter<'_> {
                     .is_none_or(|it| it.id != self.operation && !it.work.is(OperationKind::BackupProof));
             if is_original && !self.is_proof() {
                 all.extend(addresses.iter().copied().filter(|_| self.shares_networks()));
-                all.extend(outside.as_ref().and_then(|it| it.address).map(IpAddr::V4));
+                all.extend(outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4));
             }
         }
         all
@@ -247,10 +252,10 @@ impl Adapter<'_> {
         let omits_default_route =
             self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
         app.site = Site { omits_default_route, ..copy_site(&app.site) };
-        for (job, it) in take(&mut app.cron) {
+        for (job, cron_job) in take(&mut app.cron) {
             self.say(format!(
                 "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",
-                it.schedule
+                cron_job.schedule
             ));
         }
         if self.is_proof() {
@@ -275,7 +280,7 @@ impl Adapter<'_> {
         }
         let project = self.loaded.records.get(&Subject::Project(self.request.project));
         for binding in app.template.databases.values_mut() {
-            binding.former_hosts.retain(|it| it.parse::<IpAddr>().is_err());
+            binding.former_hosts.retain(|host| host.parse::<IpAddr>().is_err());
             binding.former_hosts.extend(originals.iter().map(ToString::to_string));
             let Some((database, project)) = self.saved(Kind::Database, binding.database).zip(project) else {
                 continue;
@@ -304,7 +309,7 @@ impl Adapter<'_> {
             ));
         }
         if let Some(annotations) = &mut record.annotations {
-            annotations.display_name.take_if(|it| it.stands_for != record.name);
+            annotations.display_name.take_if(|display_name| display_name.stands_for != record.name);
         }
         match (&mut record.spec, subject) {
             // If the id of the VM or its root disk changes, cloud-init treats the VM as new. Clear the
@@ -323,8 +328,9 @@ impl Adapter<'_> {
             }
             (SavedSpec::Resource(Spec::Port(port)), _) => port.vm = None,
             (SavedSpec::Resource(Spec::Volume(volume)), Subject::Resource(key)) => {
-                let saved = source.and_then(|it| it.volumes().remove(&key.id));
-                volume.size_mib = volume.size_mib.max(saved.map_or(0, |it| it.size_bytes.div_ceil(1 << 20)));
+                let saved = source.and_then(|source| source.volumes().remove(&key.id));
+                volume.size_mib =
+                    volume.size_mib.max(saved.map_or(0, |volume| volume.size_bytes.div_ceil(1 << 20)));
                 (volume.vm, volume.is_root, volume.flattening) = (None, false, Flattening::Off);
                 volume.is_encrypted |= state.keys.is_enabled();
             }
@@ -369,8 +375,8 @@ impl Adapter<'_> {
     pub fn replace_ids(&self, record: &mut SavedRecord) {
         let saved = record.subject;
         record.subject = self.present(saved);
-        record.made_for = record.made_for.map(|it| self.vm(it));
-        record.code = record.code.map(|it| self.image(it));
+        record.made_for = record.made_for.map(|vm| self.vm(vm));
+        record.code = record.code.map(|code| self.image(code));
         match &mut record.spec {
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
             SavedSpec::Vm { spec, control } => {
@@ -379,8 +385,8 @@ impl Adapter<'_> {
                     *image = self.image(*image);
                 }
                 control.root = control.root.map(|id| self.id(Kind::Volume, id));
-                control.devices.retain(|it| self.ids.contains_key(&Subject::Resource(*it)));
-                control.devices.iter_mut().for_each(|it| it.id = self.id(it.kind, it.id));
+                control.devices.retain(|device| self.ids.contains_key(&Subject::Resource(*device)));
+                control.devices.iter_mut().for_each(|device| device.id = self.id(device.kind, device.id));
             }
             SavedSpec::Resource(spec) => self.replace_ids_in(spec),
         }
@@ -390,7 +396,7 @@ impl Adapter<'_> {
         {
             let other = |id: ResourceId| ResourceId(derived(id.0, &[self.operation.0.as_bytes().as_slice()]));
             group.rules_by_id =
-                take(&mut group.rules_by_id).into_iter().map(|(id, it)| (other(id), it)).collect();
+                take(&mut group.rules_by_id).into_iter().map(|(id, rule)| (other(id), rule)).collect();
         }
     }
 
@@ -398,46 +404,57 @@ impl Adapter<'_> {
         let (network, port) = (|id| self.id(Kind::Network, id), |id| self.id(Kind::Port, id));
         match spec {
             Spec::Subnet(it) => it.network = network(it.network),
-            Spec::Router(it) => {
-                it.networks = self.ids(Kind::Network, &it.networks);
-                let interfaces = take(&mut it.options.interfaces).into_iter();
-                it.options.interfaces =
+            Spec::Router(router) => {
+                router.networks = self.ids(Kind::Network, &router.networks);
+                let interfaces = take(&mut router.options.interfaces).into_iter();
+                router.options.interfaces =
                     interfaces.map(|(subnet, at)| (self.id(Kind::Subnet, subnet), at.map(port))).collect();
             }
             Spec::SecurityGroup(it) => self.replace_peers(it),
-            Spec::Port(it) => {
-                (it.network, it.groups) = (network(it.network), self.ids(Kind::SecurityGroup, &it.groups))
+            Spec::Port(port) => {
+                (port.network, port.groups) =
+                    (network(port.network), self.ids(Kind::SecurityGroup, &port.groups))
             }
-            Spec::FloatingIp(it) => {
-                it.port = it.port.map(port);
-                it.forwards =
-                    it.forwards.iter().map(|it| PortForward { port: port(it.port), ..*it }).collect();
+            Spec::FloatingIp(floating) => {
+                floating.port = floating.port.map(port);
+                floating.forwards = floating
+                    .forwards
+                    .iter()
+                    .map(|forward| PortForward { port: port(forward.port), ..*forward })
+                    .collect();
             }
-            Spec::Volume(it) => {
-                it.image = it.image.map(|id| self.image(id));
-                it.share.iter_mut().for_each(|it| it.network = it.network.map(network));
+            Spec::Volume(volume) => {
+                volume.image = volume.image.map(|id| self.image(id));
+                volume.share.iter_mut().for_each(|share| share.network = share.network.map(network));
             }
             Spec::Database(it) => it.network = it.network.map(network),
-            Spec::App(it) => {
-                it.network = it.network.map(network);
-                it.groups = it.groups.as_ref().map(|all| self.ids(Kind::SecurityGroup, all));
-                let template = &mut it.template;
+            Spec::App(app) => {
+                app.network = app.network.map(network);
+                app.groups = app.groups.as_ref().map(|all| self.ids(Kind::SecurityGroup, all));
+                let template = &mut app.template;
                 template.package = self.image(template.package);
                 template
                     .databases
                     .values_mut()
-                    .for_each(|it| it.database = self.id(Kind::Database, it.database));
-                template.mounts.iter_mut().for_each(|it| it.share = self.id(Kind::Volume, it.share));
-                template.persistence.iter_mut().for_each(|it| it.share = self.id(Kind::Volume, it.share));
+                    .for_each(|database| database.database = self.id(Kind::Database, database.database));
+                template
+                    .mounts
+                    .iter_mut()
+                    .for_each(|persistence| persistence.share = self.id(Kind::Volume, persistence.share));
+                template
+                    .persistence
+                    .iter_mut()
+                    .for_each(|persistence| persistence.share = self.id(Kind::Volume, persistence.share));
             }
-            Spec::LoadBalancer(it) => {
-                it.members = it.members.iter().map(|id| self.vm(*id)).collect();
-                if let Front::Private(front) = &mut it.front {
+            Spec::LoadBalancer(balancer) => {
+                balancer.members = balancer.members.iter().map(|id| self.vm(*id)).collect();
+                if let Front::Private(front) = &mut balancer.front {
                     (front.network, front.vip_port) = (network(front.network), front.vip_port.map(port));
                 }
             }
-            Spec::IscsiExport(it) => {
-                (it.volume, it.network) = (self.id(Kind::Volume, it.volume), it.network.map(network))
+            Spec::IscsiExport(export) => {
+                (export.volume, export.network) =
+                    (self.id(Kind::Volume, export.volume), export.network.map(network))
             }
             Spec::ExternalNetwork(_)
             | Spec::Network(_)
@@ -457,7 +474,7 @@ impl Adapter<'_> {
             Source::GroupIn(id, family) => Source::GroupIn(self.id(Kind::SecurityGroup, id), family),
         };
         group.rules =
-            group.rules.iter().map(|it| Rule { from: peer(it.from), protocol: it.protocol }).collect();
-        group.rules_by_id.values_mut().for_each(|it| it.peer = it.peer.map(peer));
+            group.rules.iter().map(|rule| Rule { from: peer(rule.from), protocol: rule.protocol }).collect();
+        group.rules_by_id.values_mut().for_each(|rule| rule.peer = rule.peer.map(peer));
     }
 }

@@ -66,7 +66,7 @@ fn is_optional(record: &SavedRecord) -> bool {
 /// tighten the rules of a project that does not exist yet.
 fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) {
     let (state, project) = (&run.call.state, selection.project);
-    let images = selection.new.iter().filter_map(|it| match &it.spec {
+    let images = selection.new.iter().filter_map(|record| match &record.spec {
         SavedSpec::Resource(Spec::Volume(volume)) => volume.image,
         _ => None,
     });
@@ -108,7 +108,7 @@ fn last_app(run: &Run, record: &SavedRecord, selection: &Selection, loaded: &Loa
 fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
     let attributes = saved.attributes.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     let change = AnnotationChange { attributes, ..AnnotationChange::default() }
-        .display_name(saved.display_name.as_ref().map(|it| it.text.clone()))
+        .display_name(saved.display_name.as_ref().map(|display_name| display_name.text.clone()))
         .description(Some(saved.description.clone()));
     Box::new(change.replace_metadata(saved.metadata.clone()).replace_tags(saved.tags.clone()))
 }
@@ -117,8 +117,8 @@ fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
 fn addresses(spec: &Spec) -> Vec<String> {
     let (inner, other) = match spec {
         Spec::Port(it) => (Some(&it.addresses), None),
-        Spec::Database(it) => (Some(&it.addresses), it.outside.as_ref().and_then(|it| it.address)),
-        Spec::Volume(it) => (None, it.share.and_then(|it| it.address)),
+        Spec::Database(it) => (Some(&it.addresses), it.outside.as_ref().and_then(|outside| outside.address)),
+        Spec::Volume(it) => (None, it.share.and_then(|share| share.address)),
         Spec::FloatingIp(it) => (None, it.address),
         _ => (None, None),
     };
@@ -155,9 +155,9 @@ impl Creation {
         // Compare the project too, so that an id which another project has taken is refused, not mistaken for
         // an object from an earlier attempt.
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
-        for record in selection.new.iter().filter(|it| !is_created(it.subject)) {
+        for record in selection.new.iter().filter(|record| !is_created(record.subject)) {
             let Err(problem) = creation.create(run, record, selection, loaded) else { continue };
-            let why = problem.reason.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+            let why = problem.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
             let detail = format!("{} cannot be restored: {}", title(record), problem.detail);
             if is_optional(record) {
                 note(run, format!("warning: {detail}{why}"));
@@ -200,8 +200,8 @@ impl Creation {
     }
 
     fn add(&mut self, amend: Amend) -> Result<(), Problem> {
-        let name = amend.command.as_ref().and_then(|it| Asked::of(&self.trial.state, it));
-        name.as_ref().map_or(Ok(()), |it| it.is_free_in_any_case(&self.trial.state))?;
+        let name = amend.command.as_ref().and_then(|command| Asked::of(&self.trial.state, command));
+        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.trial.state))?;
         let (actor, command) = (self.trial.actor(), Command::Amend(Box::new(amend)));
         let applied = Arc::make_mut(&mut self.trial.state).rehearse(actor, &command);
         applied.map_err(|rejection| self.trial.refused(name.as_ref(), None, rejection))?;
@@ -230,13 +230,13 @@ impl Creation {
                 Spec::Network(it) => it.may_be_made(&self.trial)?,
                 Spec::Subnet(it) => it.may_be_made(&self.trial)?,
                 Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
-                Spec::Volume(it) if fills => {
+                Spec::Volume(volume) if fills => {
                     let (call, project) = (&self.trial, selection.project);
-                    let image = it.image.take_if(|id| call.state.usable_image(*id, project).is_err());
+                    let image = volume.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
                     // Skip the policy check for a test restore, which another project's data policy must not block.
                     if let Some(id) = image
-                        && !run.record().is_some_and(|it| it.work.is(OperationKind::BackupProof))
+                        && !run.record().is_some_and(|record| record.work.is(OperationKind::BackupProof))
                     {
                         data_keeps_policy(call, Subject::Image(id), project)?;
                     }
@@ -248,7 +248,7 @@ impl Creation {
         self.add(Amend {
             labels: record.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             annotations: record.annotations.as_ref().map(annotated),
-            fence: self.trial.fence.map(|it| OperationFence { fills, ..it }),
+            fence: self.trial.fence.map(|fence| OperationFence { fills, ..fence }),
             protects: record.is_protected,
             restores: Some(Box::new(Restoration { class: record.class, details, last_app })),
             ..self.amended(command)
@@ -287,8 +287,8 @@ impl Creation {
                 (Command::CreateImage(Box::new(create)), RestoredDetails::Image(saved.settings))
             }
             (Subject::Vm(id), SavedSpec::Vm { spec, control }) => {
-                let owned = selection.new.iter().filter_map(|it| match it.subject {
-                    Subject::Resource(key) if it.made_for == Some(id) => Some(key),
+                let owned = selection.new.iter().filter_map(|record| match record.subject {
+                    Subject::Resource(key) if record.made_for == Some(id) => Some(key),
                     _ => None,
                 });
                 let create = CreateVm { id, spec, attachments: None, volumes: Vec::new() };
@@ -320,7 +320,7 @@ impl Creation {
         };
         let (state, present) = (&self.trial.state, self.trial.state.resources.get(&key)?);
         let is_new = |kind, id| {
-            selection.new.iter().any(|it| it.subject == Subject::Resource(ResourceKey { kind, id }))
+            selection.new.iter().any(|record| record.subject == Subject::Resource(ResourceKey { kind, id }))
         };
         let spec = match (saved.clone(), &present.spec) {
             (Spec::SecurityGroup(mut group), _) if is_new(key.kind, key.id) => {
@@ -328,7 +328,7 @@ impl Creation {
                 Spec::SecurityGroup(group)
             }
             (Spec::FloatingIp(mut saved), Spec::FloatingIp(now)) if now.port.is_none() => {
-                saved.forwards.retain(|it| is_new(Kind::Port, it.port));
+                saved.forwards.retain(|forward| is_new(Kind::Port, forward.port));
                 let (port, forwards) =
                     (saved.port.filter(|id| is_new(Kind::Port, *id)), &saved.forwards | &now.forwards);
                 Spec::FloatingIp(FloatingIp { port, forwards, ..now.clone() })
@@ -343,14 +343,14 @@ impl Creation {
         let state = &self.trial.state;
         match (record.subject, &record.spec) {
             (Subject::Resource(key), SavedSpec::Resource(saved)) => {
-                let present = addresses(state.resources.get(&key).map_or(saved, |it| &it.spec));
-                addresses(saved).into_iter().filter(|it| !present.contains(it)).collect()
+                let present = addresses(state.resources.get(&key).map_or(saved, |resource| &resource.spec));
+                addresses(saved).into_iter().filter(|address| !present.contains(address)).collect()
             }
             (Subject::Vm(id), SavedSpec::Vm { control, .. }) => {
                 let devices = state.volumes_of(id).map(|it| it.0).chain(state.ports_of(id).map(|it| it.0));
-                let present: Vec<ResourceKey> = devices.map(|it| it.key()).collect();
-                let missing = control.devices.iter().filter(|it| !present.contains(it));
-                missing.map(|it| state.title(Subject::Resource(*it))).collect()
+                let present: Vec<ResourceKey> = devices.map(|device| device.key()).collect();
+                let missing = control.devices.iter().filter(|device| !present.contains(device));
+                missing.map(|device| state.title(Subject::Resource(*device))).collect()
             }
             _ => Vec::new(),
         }

@@ -123,7 +123,7 @@ pub async fn renew(run: &mut Run) -> Result<(), Problem> {
 
 /// Whether a volume is lost, or a backup is still being written into it.
 pub fn volume_lacks_data(state: &State, id: ResourceId) -> bool {
-    state.storage.volumes.get(&id).is_some_and(|it| it.is_lost() || it.fill.is_some())
+    state.storage.volumes.get(&id).is_some_and(|volume| volume.is_lost() || volume.fill.is_some())
 }
 
 /// Checks that the backup fits into the volume, and that a server's disk has the space for it.
@@ -175,7 +175,7 @@ pub(crate) async fn fill_from(
     let counted_before = run.live.borrow().progress.done_bytes;
     let fill = VolumeFill { source, read, id, size, counted_before };
     let outcome = fill.complete(run).await;
-    if outcome.as_ref().is_err_and(|it| !is_temporary(it)) {
+    if outcome.as_ref().is_err_and(|error| !is_temporary(error)) {
         // Ignore a failure here: the unfinished write is also abandoned when the operation ends.
         let _ = fill.step(run, FillStep::Abandon).await;
     }
@@ -198,7 +198,7 @@ impl VolumeFill<'_> {
     }
 
     fn count(&self, run: &Run, done_bytes: u64) {
-        run.live.send_modify(|it| it.progress.done_bytes = self.counted_before + done_bytes);
+        run.live.send_modify(|live| live.progress.done_bytes = self.counted_before + done_bytes);
     }
 
     async fn complete(&self, run: &mut Run) -> Result<(), Problem> {
@@ -209,7 +209,7 @@ impl VolumeFill<'_> {
             if !volume_lacks_data(&run.call.state, self.id) {
                 return Ok(());
             }
-            let cursor = run.call.state.fill_of(self.id).map_or(0, |it| it.cursor);
+            let cursor = run.call.state.fill_of(self.id).map_or(0, |fill| fill.cursor);
             (furthest, heads) = if cursor > furthest { (cursor, 1) } else { (furthest, heads + 1) };
             if cursor == 0 {
                 check_space(&run.call, self.id, self.size)?;
@@ -250,7 +250,7 @@ impl VolumeFill<'_> {
         loop {
             let name = &run.call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
             if let Some((head, fill)) =
-                run.call.state.storage.volumes.get(&id).and_then(|it| it.head.zip(it.fill))
+                run.call.state.storage.volumes.get(&id).and_then(|volume| volume.head.zip(volume.fill))
             {
                 return Ok((head.epoch, fill.cursor));
             }
@@ -304,7 +304,7 @@ pub async fn fill_database(
     if outcome.is_err() {
         abandon_own(run, id).await?;
     }
-    run.live.send_modify(|it| it.progress.done_bytes = done_bytes);
+    run.live.send_modify(|live| live.progress.done_bytes = done_bytes);
     outcome
 }
 
@@ -316,9 +316,9 @@ async fn start_database(
 ) -> Result<(), Problem> {
     let database = run.call.find_resource(Kind::Database, &id.to_string(), None)?;
     let (name, project) = (database.name.clone(), run.call.made(database.project)?);
-    if run.call.state.storage.databases.get(&id).is_some_and(|it| it.is_lost()) {
+    if run.call.state.storage.databases.get(&id).is_some_and(|database| database.is_lost()) {
         let (original, saved) = (source.backup.database().map_err(unreadable)?, &source.entry.backup);
-        let chain = saved.chain.as_ref().map_or(saved.at, |it| it.started_at);
+        let chain = saved.chain.as_ref().map_or(saved.at, |chain| chain.started_at);
         let key = KeyName { project, resource: register_files(run, project, id, name, chain).await? };
         let counted = |bytes: ByteStream| run.counted(bytes);
         let files = source.backup.fetch_database(key, Some(at.min(saved.at)), &counted).await;
@@ -341,9 +341,9 @@ async fn abandon_own(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
 
 fn is_restoring(run: &Run, id: ResourceId) -> bool {
     let state = &run.call.state;
-    let source = state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
+    let source = state.spec_of::<Database>(id).and_then(|database| database.from.as_ref());
     source.zip(run.record()).is_some_and(|(source, operation)| operation.fetched.contains(&source.of))
-        && state.storage.databases.get(&id).is_some_and(|it| it.is_restoring)
+        && state.storage.databases.get(&id).is_some_and(|database| database.is_restoring)
 }
 
 /// Restores a lost image's file. `source` is a backup of the image's project, or of the city, that [contains

@@ -41,12 +41,16 @@ pub(super) struct Fills(Vec<Fill>);
 
 pub(super) fn lacks_data(state: &State, subject: Subject) -> bool {
     match subject {
-        Subject::Image(id) => state.compute.images.get(&id).is_some_and(|it| it.is_lost()),
-        Subject::Vm(id) => state.volumes_of(id).any(|(it, _)| data::volume_lacks_data(state, it.id)),
-        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => data::volume_lacks_data(state, id),
-        Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
-            state.storage.databases.get(&id).is_some_and(|it| it.is_lost() || it.is_restoring)
+        Subject::Image(id) => state.compute.images.get(&id).is_some_and(|image| image.is_lost()),
+        Subject::Vm(id) => {
+            state.volumes_of(id).any(|(resource, _)| data::volume_lacks_data(state, resource.id))
         }
+        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => data::volume_lacks_data(state, id),
+        Subject::Resource(ResourceKey { kind: Kind::Database, id }) => state
+            .storage
+            .databases
+            .get(&id)
+            .is_some_and(|database| database.is_lost() || database.is_restoring),
         _ => false,
     }
 }
@@ -58,7 +62,7 @@ pub(crate) fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
     let Some(project) = state.project_of(subject) else { return Vec::new() };
     let parts = state.saved_settings(project).around(&[subject], |_| true).objects;
     let mut lost: Vec<Subject> =
-        parts.iter().map(|it| it.subject).filter(|it| lacks_data(state, *it)).collect();
+        parts.iter().map(|part| part.subject).filter(|subject| lacks_data(state, *subject)).collect();
     lost.sort();
     lost
 }
@@ -77,9 +81,15 @@ impl Fills {
         may_be_here(trial, selection)?;
         warn_of_omitted(run, request, loaded);
         let mut lost = lost_parts(state, selection.root);
-        lost.retain(|it| state.restorer_of(*it).is_none_or(|it| it.id == operation));
+        lost.retain(|part| state.restorer_of(*part).is_none_or(|restorer| restorer.id == operation));
         // Include every recreated VM, because its firmware state must be restored even if its disks still exist.
-        lost.extend(selection.new.iter().map(|it| it.subject).filter(|it| matches!(it, Subject::Vm(_))));
+        lost.extend(
+            selection
+                .new
+                .iter()
+                .map(|record| record.subject)
+                .filter(|subject| matches!(subject, Subject::Vm(_))),
+        );
         lost.sort();
         lost.dedup();
         for subject in lost {
@@ -107,7 +117,7 @@ impl Fills {
         }
         // Check the total space only in the first attempt, because the replicas of an earlier attempt may
         // still reserve space.
-        if run.record().is_some_and(|it| it.attempts == 1) {
+        if run.record().is_some_and(|record| record.attempts == 1) {
             check_total(trial, &fills)?;
         }
         Ok(Self(fills))
@@ -129,7 +139,7 @@ impl Fills {
 
     /// Writes the data, and returns the objects that received it.
     pub async fn execute(self, run: &mut Run) -> Result<Vec<Subject>, Problem> {
-        run.expect_bytes(self.0.iter().map(|it| it.data_bytes).sum());
+        run.expect_bytes(self.0.iter().map(|fill| fill.data_bytes).sum());
         for Fill { subject, destination, source, .. } in &self.0 {
             let title = run.call.state.title(*subject);
             let announce = |run: &Run, at| note(run, format!("Restoring {title} as of {}.", Time(at)));
@@ -151,8 +161,8 @@ impl Fills {
                 }
             }
         }
-        run.live.send_modify(|it| it.progress = Default::default());
-        Ok(self.0.iter().map(|it| it.subject).collect())
+        run.live.send_modify(|live| live.progress = Default::default());
+        Ok(self.0.iter().map(|fill| fill.subject).collect())
     }
 }
 
@@ -160,9 +170,10 @@ impl Fills {
 fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     let state = &run.call.state;
     let history = state.backup_history(&request.repository());
-    let mut omitted = history.map(|it| it.objects()).unwrap_or_default();
-    omitted
-        .retain(|it| !loaded.records.contains_key(&it.subject) && state.saved_object(it.subject).is_none());
+    let mut omitted = history.map(|history| history.objects()).unwrap_or_default();
+    omitted.retain(|object| {
+        !loaded.records.contains_key(&object.subject) && state.saved_object(object.subject).is_none()
+    });
     if let Some(first) =
         omitted.first().filter(|_| request.is_of_project() && request.purpose == Purpose::Return)
     {
@@ -224,7 +235,7 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
         let seen = live.get(&node.id)?;
         Some(seen.disk_mib_free? + seen.disks_mib_free.values().sum::<u64>())
     });
-    let data_mib = fills.iter().map(|it| it.data_bytes).sum::<u64>().div_ceil(1 << 20);
+    let data_mib = fills.iter().map(|fill| fill.data_bytes).sum::<u64>().div_ceil(1 << 20);
     let totals =
         [(sizes.sum::<u64>(), unreserved), (data_mib, measured.sum::<Option<u64>>().unwrap_or(u64::MAX))];
     let Some((needs, free)) = totals.into_iter().find(|it| fills.len() > 1 && it.0 > it.1) else {
@@ -238,7 +249,7 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
 fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Problem> {
     let state = &trial.state;
     let needs = Resources { vcpus: 0, ..trial.made(state.spec_of::<Database>(id))?.resources };
-    let is_placed = state.storage.databases.get(&id).is_some_and(|it| !it.members.is_empty());
+    let is_placed = state.storage.databases.get(&id).is_some_and(|status| !status.members.is_empty());
     if is_placed || state.nodes_up().any(|node| state.free(node).holds(needs)) {
         return Ok(());
     }

@@ -32,8 +32,8 @@ fn invalid(why: String) -> Problem {
 }
 
 fn entries(state: &State, request: &Request) -> Vec<CatalogEntry> {
-    let catalog = state.backups.repositories.get(&request.repository()).map(|it| &it.catalog);
-    catalog.into_iter().flat_map(|it| it.values()).map(|it| CatalogEntry::clone(it)).collect()
+    let catalog = state.backups.repositories.get(&request.repository()).map(|repository| &repository.catalog);
+    catalog.into_iter().flat_map(|catalog| catalog.values()).map(|entry| CatalogEntry::clone(entry)).collect()
 }
 
 async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
@@ -65,10 +65,10 @@ async fn newest_record(
     subject: Subject,
 ) -> Option<SavedRecord> {
     let mut all = entries(state, request);
-    all.retain(|entry| entry.backup.objects().any(|it| it.subject == subject));
-    let newest = all.into_iter().max_by_key(|it| it.backup.at)?;
+    all.retain(|entry| entry.backup.objects().any(|object| object.subject == subject));
+    let newest = all.into_iter().max_by_key(|entry| entry.backup.at)?;
     let source = repository.open(&newest).await.ok()?;
-    settings(&source).await.ok()?.objects.into_iter().find(|it| it.subject == subject)
+    settings(&source).await.ok()?.objects.into_iter().find(|object| object.subject == subject)
 }
 
 impl Loaded {
@@ -92,13 +92,14 @@ impl Loaded {
         // revoked roles or weaker rules.
         let (owner, mut project) = (Subject::Project(request.project), state.saved_project(request.project));
         if project.is_none() {
-            let newest = call.made(entries(state, request).into_iter().max_by_key(|it| it.backup.at))?;
+            let newest =
+                call.made(entries(state, request).into_iter().max_by_key(|entry| entry.backup.at))?;
             let objects = settings(&loaded.repository.open(&newest).await?).await?.objects;
-            project = objects.into_iter().find(|it| it.subject == owner);
+            project = objects.into_iter().find(|object| object.subject == owner);
             let last = state
                 .backups
                 .of_project(request.project)
-                .find_map(|(_, it)| it.status.deleted_project.as_deref());
+                .find_map(|(_, repository)| repository.status.deleted_project.as_deref());
             if let Some(SavedRecord { spec: SavedSpec::Project(saved), .. }) = &mut project {
                 if let Some(last) = last {
                     (saved.roles, saved.approvers, saved.rules) =
@@ -109,7 +110,7 @@ impl Loaded {
                 }
             }
         }
-        loaded.records.extend(project.map(|it| (owner, it)));
+        loaded.records.extend(project.map(|project| (owner, project)));
         loaded.restrict_sites(state, request).await;
         loaded.restrict_data(state, request).await;
         Ok(loaded)
@@ -128,13 +129,13 @@ impl Loaded {
                 continue;
             };
             let last = match state.resources.get(&key) {
-                Some(it) => (it.project == Some(request.project)).then(|| it.spec.clone()),
+                Some(resource) => (resource.project == Some(request.project)).then(|| resource.spec.clone()),
                 None => match newest_record(&self.repository, state, request, record.subject).await {
                     Some(SavedRecord { spec: SavedSpec::Resource(spec), .. }) => Some(spec),
                     _ => None,
                 },
             };
-            if let Some(last) = last.as_ref().and_then(Spec::site).filter(|it| !it.access.is_public()) {
+            if let Some(last) = last.as_ref().and_then(Spec::site).filter(|site| !site.access.is_public()) {
                 site.access = last.access.clone();
             }
         }
@@ -159,19 +160,22 @@ impl Loaded {
     async fn add(&mut self, state: &State, request: &Request, point: &Point) -> Result<(), Problem> {
         let (repository, mut sources) = (state.backups.repositories.get(&request.repository()), Vec::new());
         for text in &point.snapshots {
-            let entry = repository.and_then(|it| it.catalog.get(&text.parse::<Digest>().ok()?));
+            let entry =
+                repository.and_then(|repository| repository.catalog.get(&text.parse::<Digest>().ok()?));
             let entry =
                 entry.ok_or_else(|| invalid(format!("snapshot {text} has left the target meanwhile")))?;
             sources.push(self.repository.open(entry).await?);
         }
         let objects = settings(&sources[0]).await?.around(&[point.subject], |_| true).objects;
-        if !objects.iter().any(|it| it.subject == point.subject) {
+        if !objects.iter().any(|object| object.subject == point.subject) {
             return Err(invalid(format!("it lacks the settings of {}", point.subject)));
         }
         let is_of_service = !matches!(point.subject, Subject::Project(_));
         for record in objects {
             let subject = record.subject;
-            let source = sources.iter().find(|it| it.entry.backup.objects().any(|it| it.subject == subject));
+            let source = sources
+                .iter()
+                .find(|source| source.entry.backup.objects().any(|object| object.subject == subject));
             match source
                 .filter(|_| is_of_service && record.is_service() && !self.sources.contains_key(&subject))
             {
@@ -197,8 +201,8 @@ impl Loaded {
         let Some(history) = state.backup_history(&request.repository()) else { return Ok(None) };
         let all = history.entries(Subject::Project(request.project)).iter().copied();
         let best = all
-            .filter(|it| it.backup.images.contains(&digest))
-            .max_by_key(|it| !history.repository.is_broken(&it.snapshot));
+            .filter(|entry| entry.backup.images.contains(&digest))
+            .max_by_key(|entry| !history.repository.is_broken(&entry.snapshot));
         let Some(entry) = best else { return Ok(None) };
         self.repository.open(entry).await.map(Some)
     }

@@ -81,7 +81,7 @@ struct Point {
 
 impl Point {
     fn new(point: &RestorePoint<'_>) -> Self {
-        let snapshots = [&point.entry].into_iter().chain(&point.used).map(|it| it.snapshot.to_string());
+        let snapshots = [&point.entry].into_iter().chain(&point.used).map(|entry| entry.snapshot.to_string());
         Self { subject: point.object.subject, at: point.at, snapshots: snapshots.collect() }
     }
 }
@@ -101,13 +101,16 @@ impl Request {
         };
         let history = state.backup_history(point.repository);
         let subjects: Vec<Subject> = match point.object.kind {
-            SavedKind::Project => history.iter().flat_map(|it| it.objects()).map(|it| it.subject).collect(),
+            SavedKind::Project => {
+                history.iter().flat_map(|history| history.objects()).map(|object| object.subject).collect()
+            }
             _ if keeps_files(point) => point.object.uses.clone(),
             _ => Vec::new(),
         };
-        let others = subjects.into_iter().filter(|it| *it != point.object.subject);
-        let mut services: Vec<_> = others.filter_map(|it| history.as_ref()?.point(it, to)).collect();
-        services.sort_by_key(|it| (keeps_files(it), it.object.kind));
+        let others = subjects.into_iter().filter(|subject| *subject != point.object.subject);
+        let mut services: Vec<_> =
+            others.filter_map(|subject| history.as_ref()?.point(subject, to)).collect();
+        services.sort_by_key(|point| (keeps_files(point), point.object.kind));
         Self {
             target: point.repository.target.clone(),
             project: point.repository.project.expect("only the repositories of projects have restore points"),
@@ -166,7 +169,7 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow, request: Request) ->
     };
     let state = &run.call.state;
     let instants: Option<(Timestamp, Timestamp)> =
-        run.record().and_then(|it| serde_json::from_str(it.checkpoints.get(INSTANTS)?).ok());
+        run.record().and_then(|record| serde_json::from_str(record.checkpoints.get(INSTANTS)?).ok());
     let (at, latest) = instants.unwrap_or((request.point.at, request.point.at));
     Ok(json!(v1::BackupRestored {
         kind: request.object.kind.word().into(),
@@ -188,7 +191,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")
             .remedy("See what has backups: scpctl backup list --all-projects"));
     }
-    let has_created_project = run.record().is_some_and(|it| it.created.contains(&owner));
+    let has_created_project = run.record().is_some_and(|record| record.created.contains(&owner));
     if !is_proof && state.name_of(owner).is_some() && !has_created_project {
         run.call.look(Access::Content, owner).await?;
     }
@@ -197,13 +200,13 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     data::renew(run).await?;
     let selection = Selection::new(run, request, &loaded)?;
     let mut changed = vec![selection.root];
-    if run.record().is_some_and(|it| !it.is_published) {
+    if run.record().is_some_and(|record| !record.is_published) {
         let Creation { commands, trial, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
         let fills = Fills::find(run, &trial, request, &selection, &loaded).await?;
         if request.is_of_project()
             && selection.new.is_empty()
             && fills.is_empty()
-            && run.record().is_some_and(|it| it.attempts == 1)
+            && run.record().is_some_and(|record| record.attempts == 1)
         {
             let name = &request.object.name;
             return Err(Problem::new(
@@ -214,7 +217,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             .remedy(format!("Restore a copy: scpctl restore project {name} --as {name}-restored")));
         }
         waiting(run, None);
-        if run.record().is_some_and(|it| !it.checkpoints.contains_key(INSTANTS)) {
+        if run.record().is_some_and(|record| !record.checkpoints.contains_key(INSTANTS)) {
             let value = json!(fills.instants()).to_string();
             run.update(OperationUpdate::Checkpoint { name: INSTANTS.into(), value }).await?;
         }
@@ -242,5 +245,5 @@ fn note(run: &Run, text: String) {
 }
 
 fn waiting(run: &Run, text: Option<String>) {
-    run.live.send_modify(|it| it.report.waiting_for = text);
+    run.live.send_modify(|live| live.report.waiting_for = text);
 }

@@ -21,20 +21,20 @@ pub(super) async fn record(
     outcome: Result<(), Problem>,
     duration_ms: u64,
 ) -> Result<(), Problem> {
-    let is_last = run.record().is_some_and(|it| it.attempts >= WORKFLOW_ATTEMPTS_MAX);
+    let is_last = run.record().is_some_and(|record| record.attempts >= WORKFLOW_ATTEMPTS_MAX);
     if !is_last && outcome.as_ref().is_err_and(data::is_temporary) {
         return outcome;
     }
     // Commit an empty progress update, which fails if the operation was cancelled. The result report below
     // has no such check, and would record a cancellation as a failed backup.
     run.update(OperationUpdate::Progress(Default::default())).await?;
-    let outcome = outcome.map_err(|it| match it.code == Code::NoRoom.text() {
-        true => Problem { detail: format!("the city has no room for the test: {}", it.detail), ..it },
-        false => it,
+    let outcome = outcome.map_err(|error| match error.code == Code::NoRoom.text() {
+        true => Problem { detail: format!("the city has no room for the test: {}", error.detail), ..error },
+        false => error,
     });
-    let failure = outcome.as_ref().err().map(|it| match &it.reason {
-        Some(reason) => format!("{}: {reason}", it.detail),
-        None => it.detail.clone(),
+    let failure = outcome.as_ref().err().map(|error| match &error.reason {
+        Some(reason) => format!("{}: {reason}", error.detail),
+        None => error.detail.clone(),
     });
     let (state, cluster) = (&run.call.state, run.call.cluster());
     let mut objects = vec![request.object.subject];
@@ -59,5 +59,11 @@ fn items(state: &State, request: &Request) -> Vec<Subject> {
     let repository = state.backups.repositories.get(&request.repository());
     let item =
         |text: &String| Some(repository?.catalog.get(&text.parse::<Digest>().ok()?)?.backup.item.subject);
-    request.point.snapshots.iter().filter_map(item).filter(|it| matches!(it, Subject::Resource(_))).collect()
+    request
+        .point
+        .snapshots
+        .iter()
+        .filter_map(item)
+        .filter(|item| matches!(item, Subject::Resource(_)))
+        .collect()
 }

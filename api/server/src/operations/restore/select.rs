@@ -61,17 +61,18 @@ impl Selection {
             }
         }
         let is_in_place = !request.is_of_project() && ids.contains_key(&root);
-        new.retain(|it| !is_in_place && selector.is_wanted(it));
+        new.retain(|record| !is_in_place && selector.is_wanted(record));
         leave_out_unsaved(run, loaded, &mut new);
         selector.assign_ids(&new, &mut ids);
-        for it in
-            existing.iter().filter(|it| it.is_service() && it.subject != root && !request.is_of_project())
+        for record in existing
+            .iter()
+            .filter(|record| record.is_service() && record.subject != root && !request.is_of_project())
         {
-            if operation.attempts == 1 && !lacks_data(state, it.subject) {
-                note(run, format!("warning: {} exists, and keeps its present data", title(it)));
+            if operation.attempts == 1 && !lacks_data(state, record.subject) {
+                note(run, format!("warning: {} exists, and keeps its present data", title(record)));
             }
         }
-        existing.retain(|it| selector.is_wanted(it));
+        existing.retain(|record| selector.is_wanted(record));
         new.sort_by_key(rank);
         let adapter = Adapter { run, request, loaded, ids: &ids, operation: operation.id };
         for record in &mut new {
@@ -80,7 +81,7 @@ impl Selection {
             }
             adapter.prepare(record)?;
         }
-        new.iter_mut().chain(&mut existing).for_each(|it| adapter.replace_ids(it));
+        new.iter_mut().chain(&mut existing).for_each(|record| adapter.replace_ids(record));
         let (root, project) = (*run.call.made(ids.get(&root))?, adapter.project());
         Ok(Self { root, project, ids, new, existing })
     }
@@ -106,19 +107,19 @@ fn rank(record: &SavedRecord) -> (u8, Option<Kind>) {
 
 /// Removes from `new` the project's services that have no backup, and the resources owned by VMs that will not be created.
 fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
-    new.retain(|it| {
-        let is_ephemeral = matches!(&it.spec, SavedSpec::Vm { control, .. } if control.root.is_none());
-        let is_saved = !it.is_service() || is_ephemeral || loaded.sources.contains_key(&it.subject);
+    new.retain(|record| {
+        let is_ephemeral = matches!(&record.spec, SavedSpec::Vm { control, .. } if control.root.is_none());
+        let is_saved = !record.is_service() || is_ephemeral || loaded.sources.contains_key(&record.subject);
         if !is_saved {
             note(
                 run,
-                format!("warning: {} is not restored: it has no complete backup by that time", title(it)),
+                format!("warning: {} is not restored: it has no complete backup by that time", title(record)),
             );
         }
         is_saved
     });
-    let subjects: BTreeSet<Subject> = new.iter().map(|it| it.subject).collect();
-    new.retain(|it| it.made_for.is_none_or(|vm| subjects.contains(&Subject::Vm(vm))));
+    let subjects: BTreeSet<Subject> = new.iter().map(|record| record.subject).collect();
+    new.retain(|record| record.made_for.is_none_or(|vm| subjects.contains(&Subject::Vm(vm))));
 }
 
 impl Selector<'_> {
@@ -129,7 +130,7 @@ impl Selector<'_> {
             record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
         }
         let settings = SavedSettings { version: SETTINGS_VERSION, objects };
-        settings.around(&[root], |it| it.is_service() || self.existing(it).is_none()).objects
+        settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects
     }
 
     /// Whether the restore reuses the original object instead of creating a copy of it.
@@ -173,17 +174,17 @@ impl Selector<'_> {
         };
         let itself = (is_present && state.project_of(subject) == Some(project)).then_some(subject);
         let found = itself.or_else(|| state.named(scope?, record.name.as_str()));
-        found.filter(|it| self.is_shared(record) && !self.operation.created.contains(it))
+        found.filter(|subject| self.is_shared(record) && !self.operation.created.contains(subject))
     }
 
     fn assign_ids(&self, new: &[SavedRecord], ids: &mut BTreeMap<Subject, Subject>) {
-        ids.extend(new.iter().map(|it| (it.subject, self.id_for(it))));
+        ids.extend(new.iter().map(|record| (record.subject, self.id_for(record))));
         for record in new {
             let (Subject::Vm(old), Subject::Vm(vm)) = (record.subject, ids[&record.subject]) else {
                 continue;
             };
             let root = volume(root_volume_id(old));
-            if old != vm && new.iter().any(|it| it.subject == root) {
+            if old != vm && new.iter().any(|record| record.subject == root) {
                 ids.insert(root, volume(root_volume_id(vm)));
             }
         }
@@ -215,7 +216,7 @@ impl Selector<'_> {
             .map(Subject::Vm)
             .into_iter()
             .chain([old])
-            .any(|it| self.state.name_of(it).is_some() && !created.contains(&it));
+            .any(|subject| self.state.name_of(subject).is_some() && !created.contains(&subject));
         let is_free =
             !is_taken && !matches!(old, Subject::Vm(id) if self.state.evictions_of(id).next().is_some());
         let keeps = created.contains(&old) || self.is_shared(record) && is_free && !created.contains(&new);

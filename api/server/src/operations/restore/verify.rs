@@ -58,11 +58,11 @@ pub(super) async fn all(
             }
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                 let health_s =
-                    run.call.state.app(id).map_or(0, |it| it.spec.template.program.health.timeout_s);
+                    run.call.state.app(id).map_or(0, |app| app.spec.template.program.health.timeout_s);
                 await_service(run, request, subject, health_s.into()).await?;
                 let state = &run.call.state;
                 if let Some(route) =
-                    state.app(id).and_then(|it| state.routes_of(&it.spec.site).into_iter().next())
+                    state.app(id).and_then(|app| state.routes_of(&app.spec.site).into_iter().next())
                 {
                     note(run, format!("The host name of {} is {route}", state.title(subject)));
                 }
@@ -121,7 +121,7 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
     }
     let service = match subject {
         Subject::Vm(id) => {
-            let vm = state.compute.vms.get(&id).filter(|it| is_proof || it.spec.power == Power::Running)?;
+            let vm = state.compute.vms.get(&id).filter(|vm| is_proof || vm.spec.power == Power::Running)?;
             let Some(node) = vm.node() else {
                 return Some(Obstacle::Unplaced("no server has taken it".into()));
             };
@@ -132,7 +132,7 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
             return if is_proof { boot_obstacle(run, id, node).await } else { None };
         }
         Subject::Resource(key) if key.kind == Kind::App => {
-            let app = state.app(key.id).filter(|it| is_proof || it.spec.power == Power::Running)?;
+            let app = state.app(key.id).filter(|app| is_proof || app.spec.power == Power::Running)?;
             let found = app_obstacle(app);
             // Skip the check through the router for a test restore, which no router serves.
             if found.is_some() || is_proof {
@@ -162,7 +162,9 @@ fn is_refusal(cause: &Cause) -> bool {
 fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
     let instances = &app.status.instances;
     Some(match &app.status.failures {
-        _ if instances.values().any(|it| matches!(it.run, InstanceRun::Healthy(_))) => return None,
+        _ if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) => {
+            return None;
+        }
         _ if app.status.newest().is_none() => Obstacle::Failed("its first release has failed".into()),
         Some(failures) if failures.count >= FAILURES_MAX => Obstacle::Failed(failures.why.clone()),
         Some(failures) => Obstacle::Starting(failures.why.clone()),
@@ -177,7 +179,7 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
         .connect(vm, SSH_PORT)
         .await
         .err()
-        .is_none_or(|it| it.to_string().contains("Connection refused"));
+        .is_none_or(|error| error.to_string().contains("Connection refused"));
     let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
     // If the guest does not answer, count it as booted only if it has both sent packets and written to disk.
     // Either alone is not enough: firmware can request an address, and a boot loader can write.

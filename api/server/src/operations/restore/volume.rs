@@ -71,8 +71,8 @@ pub(crate) async fn as_snapshot(
                 .remedy("Repeat the restore with --volumes.")
         })?;
         let mut claim = image.claim(id, taken.id);
-        if let Command::RegisterImage(it) = &mut claim {
-            it.changes.extend(is_uefi.then_some(ImageChange::Uefi));
+        if let Command::RegisterImage(register) = &mut claim {
+            register.changes.extend(is_uefi.then_some(ImageChange::Uefi));
         }
         run.commit(claim).await?;
     }
@@ -128,7 +128,7 @@ pub(crate) async fn into_new_volume(
         };
         io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
     };
-    if run.call.state.fill_of(id).is_some_and(|it| it.cursor == 0) {
+    if run.call.state.fill_of(id).is_some_and(|fill| fill.cursor == 0) {
         check_space(&run.call, id, size)?;
         // The backup folder's listing does not say how much of the volume holds data. Measure that only if
         // the volume's full size would not fit.
@@ -171,7 +171,7 @@ async fn inherit_access_rule(
 }
 
 fn has_created(run: &Run, subject: Subject) -> bool {
-    run.record().is_some_and(|it| it.created.contains(&subject))
+    run.record().is_some_and(|record| record.created.contains(&subject))
 }
 
 /// Streams a disk's non-zero blocks that end after the offset `cursor`. Fails unless the disk has exactly `length` bytes.

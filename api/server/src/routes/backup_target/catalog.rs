@@ -27,7 +27,7 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
     let mut all = call.state.deleted_projects_with_backups();
     all.retain(|id, name| {
         call.allowed(Action::ResourceRead, Scope::Project(*id))
-            && wanted.is_none_or(|it| it == name.as_str() || it == id.to_string())
+            && wanted.is_none_or(|wanted| wanted == name.as_str() || wanted == id.to_string())
     });
     let present = match wanted.map(|text| call.find_project(text)) {
         None => call.projects(Action::ResourceRead),
@@ -63,11 +63,11 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
                 .remedy(format!("See its restore points: scpctl backup list {}", query.name))
         }
         Unresolved::Ambiguous(points) => {
-            let choices = points.iter().map(|it| {
-                let (subject, backup) = (it.object.subject, &it.entry.backup);
+            let choices = points.iter().map(|point| {
+                let (subject, backup) = (point.object.subject, &point.entry.backup);
                 let project = backup.project.as_ref().map_or("", |it| it.1.as_str());
                 let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
-                let (at, mib) = (v1::Time(it.at), backup.data_bytes.div_ceil(1 << 20));
+                let (at, mib) = (v1::Time(point.at), backup.data_bytes.div_ceil(1 << 20));
                 format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
             });
             Problem::new(Code::Ambiguous, format!("several objects with backups are or were called {what}"))
@@ -134,19 +134,20 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let mut objects = vec![point.object.subject];
     if kind == SavedKind::App {
         let stores = point.object.uses.iter().copied().chain([point.entry.backup.item.subject]);
-        objects.extend(
-            stores.filter(|it| matches!(it, Subject::Resource(_)) && call.state.saved_object(*it).is_none()),
-        );
+        objects.extend(stores.filter(|subject| {
+            matches!(subject, Subject::Resource(_)) && call.state.saved_object(*subject).is_none()
+        }));
     }
     let project = point.repository.project.expect("only the repositories of projects were searched");
     let mut histories = call.state.backup_histories(project);
-    histories.retain(|it| {
-        from.as_ref().is_none_or(|from| it.key.target == *from) && !it.entries(objects[0]).is_empty()
+    histories.retain(|history| {
+        from.as_ref().is_none_or(|from| history.key.target == *from)
+            && !history.entries(objects[0]).is_empty()
     });
     let changes = histories.iter().map(|history| {
         let entries = history.repository.catalog.values();
         let count = entries
-            .filter(|it| kind == SavedKind::Project || objects.contains(&it.backup.item.subject))
+            .filter(|entry| kind == SavedKind::Project || objects.contains(&entry.backup.item.subject))
             .count();
         (history.key.target.clone(), TargetChange::Forget { project, objects: objects.clone() }, count as u64)
     });

@@ -73,7 +73,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
         call.may(Action::ResourceManage, Scope::Project(only))?;
     }
     let from = query.from.as_deref().map(|text| find(call, text)).transpose()?;
-    let (name, to) = (query.name.as_str(), query.to.map(|it| it.0));
+    let (name, to) = (query.name.as_str(), query.to.map(|time| time.0));
     let (mut points, mut missing) = (Vec::new(), None);
     for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
         let query = RestoreQuery { kind, name, projects: &projects, to, from: from.as_ref() };
@@ -89,7 +89,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
     if points.len() > 1 {
         let ids: Vec<_> = points
             .iter()
-            .map(|it| format!("{} ({})", it.object.subject.id(), it.object.kind.word()))
+            .map(|point| format!("{} ({})", point.object.subject.id(), point.object.kind.word()))
             .collect();
         return Err(Problem::new(
             Code::Ambiguous,
@@ -133,11 +133,11 @@ fn volumes(
             .remedy("Restore a copy of it instead: scpctl restore --help"));
     }
     let Some(disk) = query.disk.as_deref() else { return Ok(volumes) };
-    let names: Vec<_> = volumes.iter().map(|it| it.name.to_string()).collect();
-    volumes.retain(|it| {
-        let present = call.state.name_of(subject_of(it));
-        it.id.to_string() == disk
-            || it.name.as_str() == disk
+    let names: Vec<_> = volumes.iter().map(|volume| volume.name.to_string()).collect();
+    volumes.retain(|volume| {
+        let present = call.state.name_of(subject_of(volume));
+        volume.id.to_string() == disk
+            || volume.name.as_str() == disk
             || present.is_some_and(|name| name.as_str() == disk)
     });
     if volumes.is_empty() {
@@ -155,8 +155,9 @@ fn subject_of(volume: &VolumeInBackup) -> Subject {
 
 /// Returns the objects against which the file access is audited: each volume, or its project if the volume was deleted.
 fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
-    let or_project =
-        |it: Subject| if call.state.project_of(it) == Some(project) { it } else { Subject::Project(project) };
+    let or_project = |subject: Subject| {
+        if call.state.project_of(subject) == Some(project) { subject } else { Subject::Project(project) }
+    };
     volumes.iter().map(subject_of).map(or_project).collect()
 }
 
@@ -164,8 +165,8 @@ fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTree
 async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem> {
     let (key, now) = (&request.repository, call.cluster().now());
     let worker = call.state.backup_worker(key, now);
-    let mut nodes: Vec<_> = call.state.backup_nodes(key, now).iter().map(|it| it.id).collect();
-    nodes.sort_by_key(|it| Some(*it) != worker);
+    let mut nodes: Vec<_> = call.state.backup_nodes(key, now).iter().map(|node| node.id).collect();
+    nodes.sort_by_key(|node| Some(*node) != worker);
     let mut problem =
         Problem::new(Code::NodeUnreachable, format!("no permitted server reaches the target {}", key.target))
             .remedy(format!(

@@ -82,12 +82,12 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
             PROGRESS_WITHIN,
         ));
     }
-    for it in join_all(requests).await.into_iter().flatten().flatten() {
-        let item = view::title(&call.state, it.item, call.names());
+    for progress in join_all(requests).await.into_iter().flatten().flatten() {
+        let item = view::title(&call.state, progress.item, call.names());
         target.run.progress.push(v1::BackupItemProgress {
             item,
-            done_bytes: it.done_bytes,
-            total_bytes: it.total_bytes,
+            done_bytes: progress.done_bytes,
+            total_bytes: progress.total_bytes,
         });
     }
     call.ok(&target)

@@ -26,12 +26,12 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::RecoveryStart>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
-    let from = body.from.as_deref().map(|it| find(&call, it)).transpose()?;
+    let from = body.from.as_deref().map(|target| find(&call, target)).transpose()?;
     if call.state.backups.targets.is_empty() {
         return Err(Problem::new(Code::WrongState, "the city has no backup target to restore from")
             .remedy("Add the one that has its backups: scpctl backup target add NAME URL"));
     }
-    let operation = start(&mut call, RecoveryChoice { to: body.to.map(|it| it.0), from }).await?;
+    let operation = start(&mut call, RecoveryChoice { to: body.to.map(|time| time.0), from }).await?;
     call.answer(StatusCode::ACCEPTED, &operation)
 }
 
@@ -42,7 +42,7 @@ pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::Recovery
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn report_ready(mut call: Call) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
-    let operation = call.state.running_recovery().map(|it| view::operation(&call, it));
+    let operation = call.state.running_recovery().map(|recovery| view::operation(&call, recovery));
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
     // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
     let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));

@@ -126,19 +126,20 @@ fn is_being_listed(state: &State) -> bool {
 
 /// Authorises and validates a restore.
 fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
-    let kind =
-        SavedKind::from_word(&body.kind).filter(|it| *it != SavedKind::Project || purpose != Purpose::Proof);
+    let kind = SavedKind::from_word(&body.kind)
+        .filter(|kind| *kind != SavedKind::Project || purpose != Purpose::Proof);
     let kind = kind.ok_or_else(|| {
         Problem::invalid_field("kind", "is app, vm, db, share or volume; for a restore also project")
     })?;
     let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
     let (projects, others): (Vec<ProjectId>, Vec<ProjectId>) = catalog::projects(call, within)?
         .into_keys()
-        .partition(|it| call.allowed(Action::ResourceManage, Scope::Project(*it)));
+        .partition(|project| call.allowed(Action::ResourceManage, Scope::Project(*project)));
     if projects.is_empty() {
         call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
     }
-    let (from, to) = (body.from.as_deref().map(|text| find(call, text)).transpose()?, body.to.map(|it| it.0));
+    let (from, to) =
+        (body.from.as_deref().map(|text| find(call, text)).transpose()?, body.to.map(|time| time.0));
     let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
     let point = catalog::restore_point(call, &query)?;
     let request = Request::new(&call.state, &point, to, purpose.clone());
@@ -186,7 +187,8 @@ fn overwrites_nothing(
     body: &v1::BackupRestore,
 ) -> Result<(), Problem> {
     let (state, object) = (&call.state, point.object);
-    let is_intact = |it: &Subject| state.saved_object(*it).is_some() && lost_parts(state, *it).is_empty();
+    let is_intact =
+        |subject: &Subject| state.saved_object(*subject).is_some() && lost_parts(state, *subject).is_empty();
     let mut replaced = vec![object.subject];
     // Restoring a deleted application or VM to a given time would also overwrite its surviving volumes and
     // databases, so check those too. If no time is given, they are reused unchanged.
@@ -195,14 +197,14 @@ fn overwrites_nothing(
             SavedKind::App => {
                 replaced.extend(object.uses.iter().copied().chain([point.entry.backup.item.subject]))
             }
-            SavedKind::Vm => replaced.extend(point.entry.backup.parts.iter().map(|it| it.subject)),
+            SavedKind::Vm => replaced.extend(point.entry.backup.parts.iter().map(|part| part.subject)),
             _ => {}
         }
     }
-    replaced.retain(|it| !matches!(it, Subject::Project(_)));
+    replaced.retain(|subject| !matches!(subject, Subject::Project(_)));
     let Some(intact) = replaced.into_iter().find(is_intact) else { return Ok(()) };
     let options = [
-        ("--to", body.to.map(|it| it.to_string())),
+        ("--to", body.to.map(|time| time.to_string())),
         ("--from", body.from.clone()),
         ("--project", body.project.clone()),
     ];

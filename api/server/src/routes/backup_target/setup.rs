@@ -61,12 +61,12 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         .as_deref()
         .map(str::parse::<RequestId>)
         .transpose()
-        .map_err(|it| invalid("test_id", it))?;
+        .map_err(|error| invalid("test_id", error))?;
     let id = id.unwrap_or(RequestId(call.made_id()));
     let before = call.state.backups.targets.get(&name).cloned();
     let mut setup = draft(&call, &body, before.as_ref()).await?;
-    let known_url = before.as_ref().map(|it| it.access.location.url());
-    if let Some(url) = known_url.filter(|it| intent == Intent::Add && *it != setup.access.location.url()) {
+    let known_url = before.as_ref().map(|target| target.access.location.url());
+    if let Some(url) = known_url.filter(|url| intent == Intent::Add && *url != setup.access.location.url()) {
         return Err(Problem::new(Code::NameTaken, format!("the backup target {name} exists, at {url}"))
             .remedy(format!(
                 "Choose another name. If it has moved: scpctl backup target set {name} --url URL"
@@ -79,9 +79,9 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     }
     let mut result = v1::BackupTargetResult { test_id: id.to_string(), target: None, password: None };
     // Test an object-locked target again if its retention changes, because the S3 lock period depends on the retention.
-    let changes_lock = before.as_ref().is_some_and(|it| {
-        matches!(it.access.protection, TargetProtection::Locked { .. })
-            && it.settings.retention != setup.settings.retention
+    let changes_lock = before.as_ref().is_some_and(|target| {
+        matches!(target.access.protection, TargetProtection::Locked { .. })
+            && target.settings.retention != setup.settings.retention
     });
     if changes_lock || body.address != v1::BackupTargetAddress::default() {
         let Some((node, found)) = test(&call, id, &setup).await? else {
@@ -110,11 +110,11 @@ async fn draft(
     body: &v1::BackupTargetSet,
     before: Option<&BackupTarget>,
 ) -> Result<TargetSetup, Problem> {
-    let known = before.map(|it| &it.access);
-    let location = body.address.location(known.map(|it| &it.location))?;
+    let known = before.map(|target| &target.access);
+    let location = body.address.location(known.map(|access| &access.location))?;
     let settings = settings(call, body, &location, before)?;
-    let stored = known.filter(|it| {
-        discriminant(&it.location) == discriminant(&location) && !body.address.has_credentials()
+    let stored = known.filter(|access| {
+        discriminant(&access.location) == discriminant(&location) && !body.address.has_credentials()
     });
     let credentials = match stored {
         Some(stored) => stored.credentials.clone(),
@@ -124,9 +124,9 @@ async fn draft(
             call.cluster().seal_secret(secret::key_of(None), json).await?
         }
     };
-    let identity = known.map(|it| it.identity.clone()).unwrap_or_default();
-    let protection = known.map_or(TargetProtection::Deletable, |it| it.protection.clone());
-    let rotation = known.map_or(0, |it| it.rotation);
+    let identity = known.map(|access| access.identity.clone()).unwrap_or_default();
+    let protection = known.map_or(TargetProtection::Deletable, |access| access.protection.clone());
+    let rotation = known.map_or(0, |access| access.rotation);
     Ok(TargetSetup {
         access: TargetAccess { location, credentials, identity, protection, rotation },
         settings,
@@ -140,22 +140,22 @@ fn settings(
     location: &TargetLocation,
     before: Option<&BackupTarget>,
 ) -> Result<TargetSettings, Problem> {
-    let base = before.map(|it| it.settings.clone()).unwrap_or_default();
+    let base = before.map(|target| target.settings.clone()).unwrap_or_default();
     let retention = body.keep.as_deref().map_or(Ok(base.retention), str::parse::<BackupRetention>);
     let classes = match &body.classes {
-        Some(texts) => texts.iter().map(|it| it.parse::<DataClass>()).collect(),
+        Some(texts) => texts.iter().map(|text| text.parse::<DataClass>()).collect(),
         None => Ok(base.classes),
     };
-    let is_unmoved = before.is_some_and(|it| it.access.location.url() == location.url());
+    let is_unmoved = before.is_some_and(|target| target.access.location.url() == location.url());
     Ok(TargetSettings {
         country: match body.country.as_deref() {
             None if is_unmoved => base.country,
             text => country(call, text, location)?,
         },
-        classes: classes.map_err(|it| invalid("classes", it))?,
+        classes: classes.map_err(|error| invalid("classes", error))?,
         every_s: body.every_s.unwrap_or(base.every_s),
         at_minute: body.at_minute.unwrap_or(base.at_minute),
-        retention: retention.map_err(|it| invalid("keep", it))?,
+        retention: retention.map_err(|error| invalid("keep", error))?,
         is_paused: body.paused.unwrap_or(base.is_paused),
         accepts_old_key: base.accepts_old_key && call.state.level < Level::FIFTH,
     })
@@ -163,8 +163,8 @@ fn settings(
 
 fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result<Option<Country>, Problem> {
     let state = &call.state;
-    let given = text.map(str::parse::<Country>).transpose().map_err(|it| invalid("country", it))?;
-    if let Some(meant) = given.and_then(|it| state.misnomer(it)) {
+    let given = text.map(str::parse::<Country>).transpose().map_err(|error| invalid("country", error))?;
+    if let Some(meant) = given.and_then(|country| state.misnomer(country)) {
         return Err(invalid("country", meant));
     }
     if let TargetLocation::Partner { city } = location {
@@ -176,8 +176,8 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
             Err(invalid("country", "is set by the treaty"))
         };
     }
-    let country = given.or(state.city.as_ref().map(|it| it.country).filter(|_| location.is_on_site()));
-    if country.is_none() && state.residency.projects.keys().any(|it| state.has_policy(*it)) {
+    let country = given.or(state.city.as_ref().map(|city| city.country).filter(|_| location.is_on_site()));
+    if country.is_none() && state.residency.projects.keys().any(|project| state.has_policy(*project)) {
         return Err(invalid(
             "country",
             "is needed, because a project's policy restricts where its data may be",
@@ -204,7 +204,7 @@ async fn test(
     };
     // Try the nodes in a fixed order, so that concurrent requests choose the same node and two servers do not
     // initialize the same location.
-    let nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
+    let nodes: Vec<NodeId> = call.state.nodes_up().map(|node| node.id).collect();
     // Test a folder on all servers together, because the same path can be a different folder on each.
     let rounds: Vec<&[NodeId]> =
         if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
@@ -215,8 +215,8 @@ async fn test(
         for (node, outcome) in round.iter().copied().zip(outcomes) {
             match outcome {
                 None => return Ok(None),
-                Some(Ok(it)) if identity.is_empty() || it.identity.as_ref() == Some(&identity) => {
-                    usable.push((node, it))
+                Some(Ok(tested)) if identity.is_empty() || tested.identity.as_ref() == Some(&identity) => {
+                    usable.push((node, tested))
                 }
                 Some(Ok(_)) => {
                     failures.push((node, "the location does not hold this target's backups".to_owned()))
@@ -228,9 +228,9 @@ async fn test(
             break;
         }
     }
-    usable.sort_by_key(|(node, it)| {
-        let is_local = matches!(it.protection, TargetProtection::OwnDisk { .. });
-        (it.identity.is_none(), is_local, is_local && *node != call.cluster().node())
+    usable.sort_by_key(|(node, tested)| {
+        let is_local = matches!(tested.protection, TargetProtection::OwnDisk { .. });
+        (tested.identity.is_none(), is_local, is_local && *node != call.cluster().node())
     });
     let (node, found) = usable.into_iter().next().ok_or_else(|| unusable(call, &test.location, failures))?;
     if setup.settings.is_paused {

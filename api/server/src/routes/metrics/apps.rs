@@ -15,8 +15,9 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
     for app in state.apps() {
         let labels = vec![("app", app.resource.id.to_string())];
         let instances = app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
-        let serving = instances
-            .filter(|(_, it)| it.is_healthy() && state.nodes.get(&it.node).is_some_and(|node| node.is_up()));
+        let serving = instances.filter(|(_, instance)| {
+            instance.is_healthy() && state.nodes.get(&instance.node).is_some_and(|node| node.is_up())
+        });
         wanted.get_or_create(&labels).set(if app.spec.power == Power::Stopped {
             0
         } else {
@@ -25,7 +26,9 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
         healthy.get_or_create(&labels).set(serving.count() as u64);
     }
     for resource in state.resources_of(Kind::Certificate) {
-        if let Some(issued) = Certificate::of(&resource.spec).and_then(|it| it.issued.as_ref()) {
+        if let Some(issued) =
+            Certificate::of(&resource.spec).and_then(|certificate| certificate.issued.as_ref())
+        {
             expiry
                 .get_or_create(&vec![("certificate", resource.id.to_string())])
                 .set(issued.not_after.0 / 1000);

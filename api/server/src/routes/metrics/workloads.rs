@@ -28,7 +28,7 @@ pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
         let labels = vec![("service", checked.service.id.clone()), ("cause", checked.result.cause.clone())];
         failing.get_or_create(&labels).set(1);
     }
-    for (id, usage) in services.iter().filter_map(|it| Some((&it.service.id, it.usage?))) {
+    for (id, usage) in services.iter().filter_map(|checked| Some((&checked.service.id, checked.usage?))) {
         let labels = vec![("share", id.clone())];
         used_bytes.get_or_create(&labels).set(usage.used_bytes);
         size_bytes.get_or_create(&labels).set(usage.total_bytes);

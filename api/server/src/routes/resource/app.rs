@@ -76,7 +76,8 @@ impl Served for App {
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
         invalid.take("staff_only", inherited_rule::apply(look, &self.template, &mut app, body));
         change_access(look.state, &mut app.site, body.staff_only.as_ref(), invalid);
-        app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
+        app.site.omits_default_route =
+            body.default_route.map_or(self.site.omits_default_route, |has_default_route| !has_default_route);
         if let Some(groups) = &body.security_groups {
             let found = groups
                 .iter()
@@ -145,7 +146,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         let verified = catalog::verified_origin(look.state, origin, template.package);
         template.origin = invalid.take("origin", verified).map(Box::new);
     }
-    if let Some(program) = body.program.as_ref().and_then(|it| invalid.take("program", Program::try_from(it)))
+    if let Some(program) =
+        body.program.as_ref().and_then(|program| invalid.take("program", Program::try_from(program)))
     {
         invalid.take("program", scp_package::restrictions::check(&program.closed_paths));
         let before = std::mem::take(&mut template.program);
@@ -187,7 +189,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     for text in &body.unbind {
         let Some(id) = invalid.take("unbind", look.find(Kind::Database, text)) else { continue };
         invalid.check(
-            template.databases.values().any(|it| it.database == id),
+            template.databases.values().any(|database| database.database == id),
             "unbind",
             format!("{text} is not bound"),
         );
@@ -197,9 +199,13 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         bind(look, template, asked, invalid);
     }
     if let Some(mounts) = &body.mounts {
-        let mount = |it: &v1::AppMount| {
-            let share = invalid.take("mounts", look.find(Kind::Volume, &it.share))?;
-            Some(Mount { path: it.path.trim_end_matches('/').into(), share, directory: it.directory.clone() })
+        let mount = |mount: &v1::AppMount| {
+            let share = invalid.take("mounts", look.find(Kind::Volume, &mount.share))?;
+            Some(Mount {
+                path: mount.path.trim_end_matches('/').into(),
+                share,
+                directory: mount.directory.clone(),
+            })
         };
         template.mounts = mounts.iter().filter_map(mount).collect();
     }
@@ -214,9 +220,9 @@ fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
 
 fn change_root(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     if let Some(name) =
-        body.runtime_version.as_ref().and_then(|it| invalid.take("runtime_version", Name::new(it)))
+        body.runtime_version.as_ref().and_then(|version| invalid.take("runtime_version", Name::new(version)))
         && program.root.is_none()
-        && program.root_spec().is_none_or(|it| it.name != name)
+        && program.root_spec().is_none_or(|spec| spec.name != name)
     {
         program.default_root = Some(name);
     }
@@ -235,12 +241,15 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
             // `access` is a placeholder; the state derives the real value.
             let new =
                 Persistence { share, access: FileAccess::Local, conflicts: Conflicts::Refuse, inherited };
-            template.persistence = template.persistence.take().filter(|it| it.share == share).or(Some(new));
+            template.persistence =
+                template.persistence.take().filter(|persistence| persistence.share == share).or(Some(new));
         }
     }
-    let stated =
-        body.conflicts.as_deref().map(|it| Conflicts::from_word(it).ok_or("is refuse, package or keep"));
-    let stated = stated.and_then(|it| invalid.take("conflicts", it));
+    let stated = body
+        .conflicts
+        .as_deref()
+        .map(|conflicts| Conflicts::from_word(conflicts).ok_or("is refuse, package or keep"));
+    let stated = stated.and_then(|conflicts| invalid.take("conflicts", conflicts));
     // A conflict policy applies to one package, so reset it for each new package or rollback.
     let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
     if let Some(persistence) = template.persistence.as_mut().filter(|_| is_due) {
@@ -256,8 +265,9 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
 /// that a push still works during a city upgrade. Rules that require a login are
 /// kept, so that the state refuses a push that it cannot protect.
 fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
-    let serving = body.serving.clone().and_then(|it| invalid.take("serving", Serving::try_from(it)));
-    if state.level < Level::FOURTH && serving.as_ref().is_none_or(|it| it.login_file.is_none()) {
+    let serving =
+        body.serving.clone().and_then(|serving| invalid.take("serving", Serving::try_from(serving)));
+    if state.level < Level::FOURTH && serving.as_ref().is_none_or(|serving| serving.login_file.is_none()) {
         return;
     }
     program.serving = serving.or(program.serving.take());
@@ -281,18 +291,21 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let user = existing(
         "bind.user",
         asked.user.as_deref(),
-        before.map(|it| &it.user),
+        before.map(|binding| &binding.user),
         database.users.keys().collect(),
     );
     let schema = existing(
         "bind.schema",
         asked.schema.as_deref(),
-        before.map(|it| &it.schema),
+        before.map(|binding| &binding.schema),
         database.schemas.iter().collect(),
     );
-    let password = asked.password.clone().or_else(|| before.map(|it| it.password.clone()));
-    let scheme =
-        asked.scheme.clone().or_else(|| before.and_then(|it| it.scheme.clone())).filter(|it| !it.is_empty());
+    let password = asked.password.clone().or_else(|| before.map(|binding| binding.password.clone()));
+    let scheme = asked
+        .scheme
+        .clone()
+        .or_else(|| before.and_then(|binding| binding.scheme.clone()))
+        .filter(|binding| !binding.is_empty());
     let is_scheme = |text: &String| text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
     invalid.check(
         scheme.iter().all(is_scheme),
@@ -308,7 +321,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
         accepts_any_login: logins::accepts_any(asked, before, logins.as_ref()),
         logins,
         scheme,
-        former_hosts: before.map(|it| it.former_hosts.clone()).unwrap_or_default(),
+        former_hosts: before.map(|binding| binding.former_hosts.clone()).unwrap_or_default(),
     };
     template.databases.insert(database.engine, binding);
     Some(())

@@ -87,7 +87,7 @@ impl Served for BackupSchedule {
     /// Checks the permission for a change. Backups also protect a project from its own members, so reducing
     /// them needs the same role as creating a schedule.
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
-        let reach = |it: &Self| u32::from(it.keep) * u32::from(it.every.minutes());
+        let reach = |schedule: &Self| u32::from(schedule.keep) * u32::from(schedule.every.minutes());
         if after
             .is_some_and(|after| after.every.minutes() <= self.every.minutes() && reach(after) >= reach(self))
         {
@@ -127,7 +127,7 @@ fn volume_backups(
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     call.may(Action::CityResourceManage, Scope::City)?;
     // Check the project's permission too, because whoever chooses the folder and passphrase can read the
     // backups.
@@ -185,10 +185,11 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
 
 /// The servers on which the project's policy forbids these backups.
 fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(scp_model::NodeId, String)> {
-    let barred = state.nodes.values().filter_map(|it| {
-        let forbidden = state.forbids_schedule(project, schedule, it)?;
-        let (what, node, country) = ("the backups".to_owned(), it.profile.name.clone(), it.profile.country);
-        Some((it.id, Rejection::DataForbidden { what, node, country, forbidden }.to_string()))
+    let barred = state.nodes.values().filter_map(|candidate| {
+        let forbidden = state.forbids_schedule(project, schedule, candidate)?;
+        let (what, node, country) =
+            ("the backups".to_owned(), candidate.profile.name.clone(), candidate.profile.country);
+        Some((candidate.id, Rejection::DataForbidden { what, node, country, forbidden }.to_string()))
     });
     barred.collect()
 }
@@ -235,7 +236,7 @@ pub(crate) async fn list_backups(
     let mut saved: Vec<SavedVolume> =
         saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
     saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
-    call.ok(&v1::BackupList { items: saved.iter().map(|it| shown(it, &saved)).collect() })
+    call.ok(&v1::BackupList { items: saved.iter().map(|backup| shown(backup, &saved)).collect() })
 }
 
 /// Restore a backup into a new volume of the schedule's project. The response does not wait for the operation.
@@ -275,13 +276,14 @@ pub(crate) async fn restore_scheduled_backup(
 
 fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
     // `all` is sorted by time, the newest first.
-    let of_same_time =
-        all[all.partition_point(|it| it.at > saved.at)..].iter().take_while(|it| it.at == saved.at);
+    let of_same_time = all[all.partition_point(|other| other.at > saved.at)..]
+        .iter()
+        .take_while(|other| other.at == saved.at);
     v1::Backup {
         set: saved.set.map(|set| v1::BackupSet {
             vm: set.vm.to_string(),
             consistency: view::backup_catalog::consistency(set.consistency),
-            complete: of_same_time.filter(|it| it.fits(saved)).count() as u64 == set.disks,
+            complete: of_same_time.filter(|other| other.fits(saved)).count() as u64 == set.disks,
         }),
         id: saved.id.to_string(),
         volume: v1::Reference { id: saved.volume.to_string(), name: saved.name.to_string() },

@@ -35,9 +35,9 @@ impl Served for Certificate {
         v1::Certificate {
             host: self.host.clone(),
             acme: self.is_acme,
-            issued: self.issued.as_ref().map(|it| match self.is_acme {
-                true => certificates::issued(it),
-                false => certificates::uploaded(it, state.time),
+            issued: self.issued.as_ref().map(|issued| match self.is_acme {
+                true => certificates::issued(issued),
+                false => certificates::uploaded(issued, state.time),
             }),
             interim: self.is_interim,
             failure: self.failure.as_ref().map(|(_, why)| why.clone()),
@@ -62,7 +62,7 @@ pub(super) async fn inspected(
     let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let checked = found.and_then(|(issued, hosts)| match () {
-        () if !hosts.iter().any(|it| it == host || Some(it) == wildcard.as_ref()) => {
+        () if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) => {
             Err(format!("the certificate is for {}, and not for {host}", hosts.join(", ")))
         }
         () if issued.not_after <= call.cluster().now() => {
@@ -72,7 +72,7 @@ pub(super) async fn inspected(
     });
     let mut invalid = Invalid::default();
     let is_about_key =
-        |why: &String| ["the private key", "the key file"].iter().any(|it| why.starts_with(it));
+        |why: &String| ["the private key", "the key file"].iter().any(|start| why.starts_with(start));
     let field = if checked.as_ref().is_err_and(is_about_key) { "key" } else { "chain" };
     let issued = invalid.take(field, checked);
     invalid.finish().map(|()| valid(issued))
@@ -88,12 +88,12 @@ pub(super) async fn replacement(
 ) -> Result<Certificate, Problem> {
     let issued = match files {
         Some(files) => Some(inspected(call, files, host).await?),
-        None => before.and_then(|it| it.issued.clone()),
+        None => before.and_then(|before| before.issued.clone()),
     };
     let is_acme = files.is_none();
     // Keep a certificate that is not due for renewal, because CAs limit the number of duplicates.
-    let is_due = issued.as_ref().is_some_and(|it| it.renewal_at() <= call.cluster().now());
-    let is_interim = is_acme && before.is_some_and(|it| !it.is_acme || it.is_interim || is_due);
+    let is_due = issued.as_ref().is_some_and(|issued| issued.renewal_at() <= call.cluster().now());
+    let is_interim = is_acme && before.is_some_and(|before| !before.is_acme || before.is_interim || is_due);
     Ok(Certificate { host: host.to_owned(), is_acme, issued, is_interim, challenge: None, failure: None })
 }
 
@@ -110,14 +110,17 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     invalid.check(has_acme, "files", NEEDS_FILES);
     call.labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
-    let before = call.state.certificate_of(&host).filter(|(it, _)| it.project == project);
-    let spec =
-        Spec::Certificate(replacement(&call, &host, body.files.as_ref(), before.map(|(_, it)| it)).await?);
-    let id = before.map_or(valid(id), |(it, _)| it.id);
+    let before = call.state.certificate_of(&host).filter(|(resource, _)| resource.project == project);
+    let spec = Spec::Certificate(
+        replacement(&call, &host, body.files.as_ref(), before.map(|(_, certificate)| certificate)).await?,
+    );
+    let id = before.map_or(valid(id), |(resource, _)| resource.id);
     let name =
         Name::new(host.as_str()).or_else(|_| Name::new(format!("host-{id}"))).expect("an id fits a name");
     let command = match before {
-        Some((it, _)) => Command::ChangeResource(Box::new(ChangeResource { id, basis: it.generation, spec })),
+        Some((resource, _)) => {
+            Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }))
+        }
         None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),
     };
     if call.repeated().is_none_or(|answer| answer.is_err()) {

@@ -55,12 +55,14 @@ pub(crate) async fn set_console_certificate(
     invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", NEEDS_FILES);
     invalid.finish()?;
     let before = call.state.console_certificate();
-    let of_host = before.map(|(_, it)| it).filter(|it| it.host == host);
+    let of_host = before.map(|(_, certificate)| certificate).filter(|certificate| certificate.host == host);
     let spec = Spec::Certificate(replacement(&call, &host, body.files.as_ref(), of_host).await?);
     let command = match before {
-        Some((it, _)) => {
-            Command::ChangeResource(Box::new(ChangeResource { id: it.id, basis: it.generation, spec }))
-        }
+        Some((resource, _)) => Command::ChangeResource(Box::new(ChangeResource {
+            id: resource.id,
+            basis: resource.generation,
+            spec,
+        })),
         None => {
             let name = Name::new(Certificate::OF_CONSOLE).expect("the constant is a name");
             let id = ResourceId(call.made_id());

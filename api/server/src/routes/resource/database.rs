@@ -72,7 +72,10 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
             return Ok(engine);
         }
         _ if state.nodes.values().any(|node| node.app_support.builds_roots) => return Ok(engine),
-        _ if Software::Engine(engine).recipes().any(|it| state.root_archive(&it.into()).is_some()) => {
+        _ if Software::Engine(engine)
+            .recipes()
+            .any(|recipe| state.root_archive(&recipe.into()).is_some()) =>
+        {
             return Ok(engine);
         }
         Engine::Postgres => "postgresql",
@@ -96,8 +99,8 @@ fn is_ready(resource: &Resource, database: &Database, status: &DatabaseStatus) -
     primary.is_some_and(serves) && is_safe && status.generation == resource.generation
 }
 
-fn aside(it: &Aside) -> v1::DatabaseAside {
-    v1::DatabaseAside { at: it.at.into(), transactions: it.transactions }
+fn aside(aside: &Aside) -> v1::DatabaseAside {
+    v1::DatabaseAside { at: aside.at.into(), transactions: aside.transactions }
 }
 
 fn outside(
@@ -123,10 +126,12 @@ fn outside(
 /// The engine's product name, with the version on the primary's node.
 fn product(state: &State, database: &Database, status: &DatabaseStatus) -> String {
     let (engine, recipe) = (database.engine, database.recipe());
-    let primary =
-        status.primary.filter(|node| status.members.get(node).is_some_and(|it| it.health.root.is_none()));
-    let installed =
-        primary.and_then(|primary| state.engine_on(primary, engine)).filter(|it| recipe.has_version(it));
+    let primary = status
+        .primary
+        .filter(|node| status.members.get(node).is_some_and(|member| member.health.root.is_none()));
+    let installed = primary
+        .and_then(|primary| state.engine_on(primary, engine))
+        .filter(|version| recipe.has_version(version));
     format!("{} {}", engine.product(), installed.unwrap_or(recipe.version))
 }
 
@@ -174,9 +179,9 @@ impl Served for Database {
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let status = state.storage.databases.get(&resource.id).cloned().unwrap_or_default();
         let members = status.members.iter().map(|(node, member)| member_view(state, *node, member));
-        let former = |it: &FormerVersion| v1::DatabaseFormerVersion {
-            version: it.version.clone(),
-            until: it.until.into(),
+        let former = |former: &FormerVersion| v1::DatabaseFormerVersion {
+            version: former.version.clone(),
+            until: former.until.into(),
         };
         let awaited = upgrade::awaited(state, self, &status);
         v1::Database {
@@ -186,9 +191,9 @@ impl Served for Database {
             former_versions: self.former_versions.iter().map(former).collect(),
             later_versions: upgrade::later_versions(self),
             upgrade: status.upgrade.as_deref().map(upgrade::view),
-            awaited_runtime: awaited.map(|it| it.name().to_string()),
+            awaited_runtime: awaited.map(|recipe| recipe.name().to_string()),
             build_failure: awaited
-                .and_then(|it| state.root_obstacle(&it.into(), resource.created_at))
+                .and_then(|recipe| state.root_obstacle(&recipe.into(), resource.created_at))
                 .map(|why| why.english()),
             wanted_members: self.members,
             members: members.collect(),
@@ -323,18 +328,20 @@ impl Made for Database {
         let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());
         let first = id.and_then(|id| look.state.spec_of::<Self>(id));
         let (source, from) = from.unzip();
-        let restored = source
-            .zip(from.as_ref())
-            .and_then(|(it, from)| it.periods().into_iter().find(|(_, period)| *period == from.period));
+        let restored = source.zip(from.as_ref()).and_then(|(database, from)| {
+            database.periods().into_iter().find(|(_, period)| *period == from.period)
+        });
         let stated = restored.map(|(version, _)| version).or(body.version.as_deref());
         invalid.check(
             body.version.is_none() || body.version.as_deref() == stated,
             "version",
             "is that of the backup in a restore",
         );
-        let sizes =
-            source.map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |it| it.resources);
-        let mut users = source.map(|it| it.users.clone()).unwrap_or_default();
+        let sizes = source
+            .map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |source| {
+                source.resources
+            });
+        let mut users = source.map(|source| source.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
         let database = Self {
             engine,
@@ -348,8 +355,8 @@ impl Made for Database {
             network,
             addresses: BTreeSet::new(),
             users: first.map_or(users, |first| first.users.clone()),
-            schemas: source.map_or_else(|| [name].into(), |it| it.schemas.clone()),
-            extensions: source.map(|it| it.extensions.clone()).unwrap_or_default(),
+            schemas: source.map_or_else(|| [name].into(), |source| source.schemas.clone()),
+            extensions: source.map(|source| source.extensions.clone()).unwrap_or_default(),
             restarts: 0,
             outside,
             secret: first.map_or_else(|| Digest(rand::random()), |first| first.secret),
@@ -463,9 +470,11 @@ pub(crate) async fn switchover(
     let status = call.state.storage.databases.get(&id);
     // Refuse a switchover while a replica is starting: commits may be waiting for that replica, and the
     // switchover would close their sessions.
-    let members = status.into_iter().filter(|it| it.primary.is_some()).flat_map(|it| &it.members);
-    let starting = members.filter(|(_, it)| it.is_confirmed && it.phase == MemberPhase::Starting);
-    if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|it| it.is_up()) {
+    let members =
+        status.into_iter().filter(|status| status.primary.is_some()).flat_map(|status| &status.members);
+    let starting = members.filter(|(_, member)| member.is_confirmed && member.phase == MemberPhase::Starting);
+    if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|node| node.is_up())
+    {
         let why = format!("the replica on {} does not follow yet", node.profile.name);
         return Err(
             Problem::new(Code::WrongState, why).remedy(format!("Repeat it: scpctl db switchover {id}"))

@@ -140,18 +140,20 @@ fn forwards(
     let mut forwards = before.forwards.clone();
     for text in &body.remove {
         let (protocol, number) = invalid.take("remove", one_port(text))?;
-        let there = forwards.iter().find(|it| (it.protocol, it.number) == (protocol, number)).copied();
+        let there =
+            forwards.iter().find(|forward| (forward.protocol, forward.number) == (protocol, number)).copied();
         let there = there.ok_or_else(|| format!("{text} is not forwarded"));
         forwards.remove(&invalid.take("remove", there)?);
     }
     for new in &body.forward {
         let (protocol, number) = invalid.take("forward", one_port(&new.port))?;
         let port = invalid.take("forward", port_of(look, &new.vm))?;
-        let former = forwards.iter().find(|it| (it.protocol, it.number) == (protocol, number)).copied();
+        let former =
+            forwards.iter().find(|forward| (forward.protocol, forward.number) == (protocol, number)).copied();
         if let Some(former) = former.filter(|former| former.port != port) {
             invalid.add("forward", taken(look.state, before, &former));
         }
-        forwards.retain(|it| (it.protocol, it.number) != (protocol, number));
+        forwards.retain(|forward| (forward.protocol, forward.number) != (protocol, number));
         forwards.insert(PortForward { protocol, number, port, to_number: new.to.unwrap_or(number) });
     }
     Some(forwards)

@@ -52,7 +52,8 @@ pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRul
     let named = asked.ipv6.map(|is_ipv6| if is_ipv6 { IpFamily::V6 } else { IpFamily::V4 });
     let families = named.or(range.map(IpFamily::of)).map_or(IpFamily::BOTH.into(), |family| vec![family]);
     let direction = if asked.egress { RuleDirection::Egress } else { RuleDirection::Ingress };
-    let is_unusual = |text: &&str| text.contains('/') && range.is_some_and(|it| it.to_string() != *text);
+    let is_unusual =
+        |text: &&str| text.contains('/') && range.is_some_and(|range| range.to_string() != *text);
     let rule = |family| GroupRule {
         protocol_name: asked.protocol_name.clone(),
         range_text: text.filter(is_unusual).map(str::to_owned),
@@ -96,7 +97,7 @@ pub(super) fn changed(
             asked.allow
         );
         invalid.check(rules.iter().any(|rule| has(&group, rule)), "remove_rules", why);
-        group = without_rules(id, &group, |_, rule| rules.iter().any(|it| it.duplicates(rule)));
+        group = without_rules(id, &group, |_, rule| rules.iter().any(|existing| existing.duplicates(rule)));
     }
     for asked in &body.add_rules {
         invalid.check(asked.id.is_none(), "add_rules", "the platform chooses the id of a rule");

@@ -70,7 +70,7 @@ impl Served for IscsiExport {
     }
 
     async fn complete_page(call: &Call, page: &mut [v1::Resource<Self::View>]) {
-        let views = page.iter_mut().map(|it| &mut it.spec).collect();
+        let views = page.iter_mut().map(|resource| &mut resource.spec).collect();
         confirm_servers(call, views).await;
     }
 
@@ -111,7 +111,8 @@ impl Made for IscsiExport {
             Some(text) => Some(invalid.take("external_network", look.find(Kind::ExternalNetwork, text))?),
             None => {
                 let mut networks = look.state.each::<ExternalNetwork>();
-                let around = networks.find(|(_, it)| address.is_some_and(|at| it.range.contains(at.into())));
+                let around =
+                    networks.find(|(_, network)| address.is_some_and(|at| network.range.contains(at.into())));
                 around.map(|(network, _)| network.id)
             }
         };

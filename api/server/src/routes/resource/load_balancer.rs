@@ -66,12 +66,12 @@ impl Served for LoadBalancer {
                 .vip_port()
                 .and_then(|port| Some(state.floating_ip_at(port)?.address?.to_string())),
             round_robin: self.is_round_robin,
-            monitor: self.monitor.as_ref().map(|it| v1::HealthMonitor {
-                interval_s: Some(it.interval_s),
-                timeout_s: Some(it.timeout_s),
-                rise: Some(it.rise),
-                fall: Some(it.fall),
-                statuses: Some(it.statuses.clone()),
+            monitor: self.monitor.as_ref().map(|monitor| v1::HealthMonitor {
+                interval_s: Some(monitor.interval_s),
+                timeout_s: Some(monitor.timeout_s),
+                rise: Some(monitor.rise),
+                fall: Some(monitor.fall),
+                statuses: Some(monitor.statuses.clone()),
             }),
         }
     }

@@ -207,13 +207,14 @@ fn page_of<T: Served>(
     let is_only_of_city = T::KIND.about().is_of_city && T::KIND != Kind::Alert;
     let by_project = if is_only_of_city { ByProject::No } else { ByProject::Yes };
     let filter: Filter<ResourceId, NoPhase> = Filter::new(call, query, by_project)?;
-    let keep = |it: &&Resource| {
-        filter.keeps(Subject::Resource(it.key()), &it.name, it.project)
-            && call.allowed(actions(T::KIND, it.project).0, scope(it.project))
+    let keep = |resource: &&Resource| {
+        filter.keeps(Subject::Resource(resource.key()), &resource.name, resource.project)
+            && call.allowed(actions(T::KIND, resource.project).0, scope(resource.project))
     };
     let kept = call.state.resources_of(T::KIND).filter(keep);
     let state = call.state.at(call.cluster().now());
-    Ok(filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&state, it)))
+    Ok(filter
+        .page_over(kept.map(|resource| (resource.id, resource)), |resource| shown_as::<T>(&state, resource)))
 }
 
 async fn show<T: Served>(
@@ -363,7 +364,7 @@ pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Refere
     let resource = state.resources.get(&ResourceKey { kind, id });
     v1::Reference {
         id: id.to_string(),
-        name: resource.map_or_else(|| id.to_string(), |it| it.name.to_string()),
+        name: resource.map_or_else(|| id.to_string(), |resource| resource.name.to_string()),
     }
 }
 

@@ -150,7 +150,7 @@ impl Served for Router {
         for v1::RouterInterface { subnet, port } in &body.connect_subnets {
             let subnet = invalid.take("connect_subnets", look.find(Kind::Subnet, subnet))?;
             let port =
-                port.as_ref().and_then(|it| invalid.take("connect_subnets", look.find(Kind::Port, it)));
+                port.as_ref().and_then(|port| invalid.take("connect_subnets", look.find(Kind::Port, port)));
             router = look.state.with_interface(&router, subnet, port);
         }
         router.options = settings::router(router.options, look, &body.settings, invalid);

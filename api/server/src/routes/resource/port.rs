@@ -140,7 +140,11 @@ impl Served for Port {
         v1::Port {
             network: reference(state, Kind::Network, self.network),
             vm: self.vm.map(|vm| vm_reference(state, vm)),
-            app: state.derived.instance_ports.get(&resource.id).map(|it| reference(state, Kind::App, it.app)),
+            app: state
+                .derived
+                .instance_ports
+                .get(&resource.id)
+                .map(|port| reference(state, Kind::App, port.app)),
             mac: mac_text(self.mac.unwrap_or_default()),
             settings: settings::of_port(self),
             addresses: self.addresses.iter().map(ToString::to_string).collect(),
@@ -178,7 +182,8 @@ impl Made for Port {
         let mut port = Self { vm, mac, addresses: addresses?, groups: groups?, ..Self::in_network(network?) };
         let has_one_list = body.addresses.is_empty() || body.settings.fixed_ips.is_none();
         invalid.check(has_one_list, "addresses", "give either these or fixed_ips");
-        let is_open = look.state.spec_of::<Network>(port.network).is_some_and(|it| it.has_no_port_security);
+        let is_open =
+            look.state.spec_of::<Network>(port.network).is_some_and(|network| network.has_no_port_security);
         port.options.has_no_port_security = is_open && port.groups.is_empty();
         Some(Spec::Port(settings::port(port, look, &body.settings, invalid)))
     }

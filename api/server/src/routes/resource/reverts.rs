@@ -20,7 +20,11 @@ pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), 
     loop {
         have_not_failed(&call.state, volumes)?;
         let is_long = started.elapsed() >= WAIT_MAX;
-        if volumes.iter().filter_map(|it| call.state.revert_of(*it)).all(|it| is_long && it.is_checked) {
+        if volumes
+            .iter()
+            .filter_map(|volume| call.state.revert_of(*volume))
+            .all(|revert| is_long && revert.is_checked)
+        {
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;

@@ -45,11 +45,13 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     let (from, mut to, mut payload) = (valid(from), valid(to), valid(payload));
     let names = (query.from.trim(), query.to.trim());
     let mut packet = query.packet.clone();
-    let own = floating_at(&call.state, names.1).filter(|(it, _)| it.project == Some(project));
+    let own = floating_at(&call.state, names.1).filter(|(resource, _)| resource.project == Some(project));
     if let Some((floating, spec)) = own.filter(|(_, spec)| !spec.forwards.is_empty()) {
-        let is_it = |it: &&PortForward| payload.forwardable() == Some((it.protocol, it.number));
+        let is_it =
+            |forward: &&PortForward| payload.forwardable() == Some((forward.protocol, forward.number));
         let found = spec.forwards.iter().find(is_it);
-        let vm = found.and_then(|it| Some((it, call.state.spec_of::<spec::Port>(it.port)?.vm?)));
+        let vm =
+            found.and_then(|forward| Some((forward, call.state.spec_of::<spec::Port>(forward.port)?.vm?)));
         let Some((forward, vm)) = vm else { return call.ok(&not_forwarded(floating, &packet)) };
         (to, payload) = (End::Floating(vm), Payload::forwarded_to(forward.protocol, forward.to_number));
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
@@ -144,7 +146,7 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
         }
         Trace::NoRule { port, node, from: seen_as } => {
             answer.node = node.map(|node| node_reference(state, node));
-            let is_guest = state.each::<spec::Port>().any(|(_, it)| it.addresses.contains(seen_as));
+            let is_guest = state.each::<spec::Port>().any(|(_, spec)| spec.addresses.contains(seen_as));
             let sender = match is_guest && from.parse::<IpAddr>().is_err() {
                 true => "default".to_owned(),
                 false => format!("{seen_as}/{}", if seen_as.is_ipv4() { 32 } else { 128 }),

@@ -162,8 +162,11 @@ fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Prob
     let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
     let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);
     let Some(at) = offered(treaty) else { return Ok(()) };
-    let present =
-        call.state.treaty_with(city).filter(|(_, it)| it.city == treaty.city).and_then(|(_, it)| offered(it));
+    let present = call
+        .state
+        .treaty_with(city)
+        .filter(|(_, known)| known.city == treaty.city)
+        .and_then(|(_, known)| offered(known));
     let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
     let why = match () {
         () if present.is_some_and(|present| at < present) => {

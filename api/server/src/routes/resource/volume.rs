@@ -48,14 +48,19 @@ impl Served for Volume {
                 damaged_blocks: replica.storage.damaged_blocks,
                 repaired_blocks: replica.storage.repaired_blocks,
                 checked: replica.storage.checked,
-                converted_percent: Some(replica.storage.converted_percent).filter(|it| *it > 0),
+                converted_percent: Some(replica.storage.converted_percent).filter(|percent| *percent > 0),
             }
         });
-        let snapshots = status.into_iter().flat_map(|it| &it.snapshots).filter(|it| !it.holders.is_empty());
+        let snapshots = status
+            .into_iter()
+            .flat_map(|status| &status.snapshots)
+            .filter(|snapshot| !snapshot.holders.is_empty());
         // The image may be gone, because a flattened volume no longer needs it.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
-        let flattened = self.flattening == Flattening::Done || image.is_some_and(|it| it.is_in_replicas());
-        let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
+        let flattened =
+            self.flattening == Flattening::Done || image.is_some_and(|image| image.is_in_replicas());
+        let image =
+            image.map(|image| v1::Reference { id: image.id.to_string(), name: image.name.to_string() });
         v1::Volume {
             size_mib: self.size_mib,
             wanted_replicas: self.replicas,
@@ -70,7 +75,7 @@ impl Served for Volume {
             share: self.share.map(|share| share_view(state, resource, share)),
             encryption: encryption::of_volume(state, resource.id, self),
             flattened,
-            snapshots_mib: snapshots.map(|it| it.saved_mib).reduce(u64::saturating_add),
+            snapshots_mib: snapshots.map(|snapshot| snapshot.saved_mib).reduce(u64::saturating_add),
             former_contents: state
                 .former_contents(resource.id)
                 .last()
@@ -148,11 +153,12 @@ impl Served for Volume {
             let replacement = state.volume_to_revert(part.vm, &part.source);
             part.source.id == resource.id
                 || self.image == after.image
-                || replacement.is_some_and(|(it, _)| it.id == resource.id)
+                || replacement.is_some_and(|(other, _)| other.id == resource.id)
         };
         let is_foreign = self.image != after.image
-            && image.source.is_some_and(|it| {
-                ![resource.id, holder_of(image.id)].contains(&it.volume) && it.clone != Some(resource.id)
+            && image.source.is_some_and(|source| {
+                ![resource.id, holder_of(image.id)].contains(&source.volume)
+                    && source.clone != Some(resource.id)
             });
         if !body.force && image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
             let why = format!("{name} is a snapshot of another volume than {volume}");
@@ -357,8 +363,9 @@ pub(crate) async fn compare_replicas(
     // A volume with one replica has nothing to compare. Run the check for a clone anyway, to find out whether
     // its replica's process is too old to verify the base image.
     let is_clone = call.state.base_image_of(volume.id).is_some();
-    let status = call.state.storage.volumes.get(&volume.id).filter(|it| is_clone || it.in_sync().count() > 1);
-    let node = status.and_then(|it| it.head.map(|head| head.node).or(it.in_sync().next()));
+    let status =
+        call.state.storage.volumes.get(&volume.id).filter(|status| is_clone || status.in_sync().count() > 1);
+    let node = status.and_then(|status| status.head.map(|head| head.node).or(status.in_sync().next()));
     let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
     let skipped = v1::ReplicaDifferences { skipped: true, ..Default::default() };
     if call.state.level < Level::FOURTH {

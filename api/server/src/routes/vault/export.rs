@@ -55,11 +55,14 @@ impl Export {
             for kind in KINDS {
                 let entries = source.list(repository, kind).await?;
                 if kind == FileKind::Snapshot {
-                    let Some(newest) = entries.iter().map(|it| it.stored_at).max() else { break };
+                    let Some(newest) = entries.iter().map(|entry| entry.stored_at).max() else { break };
                     stored_at = stored_at.max(newest);
                 }
-                files
-                    .extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size, it.stored_at)));
+                files.extend(
+                    entries
+                        .iter()
+                        .map(|entry| (repository.file(kind, entry.name), entry.size, entry.stored_at)),
+                );
             }
         }
 

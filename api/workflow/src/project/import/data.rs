@@ -21,15 +21,16 @@ use crate::{
 /// Name prefix of an image that carries a volume's data. 16 hex digits follow.
 pub const TEMPORARY_PREFIX: &str = "import-";
 
-fn is_temporary(it: &v1::Reference) -> bool {
-    it.name
+fn is_temporary(reference: &v1::Reference) -> bool {
+    reference
+        .name
         .strip_prefix(TEMPORARY_PREFIX)
         .is_some_and(|rest| rest.len() == 16 && u64::from_str_radix(rest, 16).is_ok())
 }
 
 /// Finds the project's own image, ignoring those that other projects share. `project` is an ID.
 pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Option<v1::Image>> {
-    Ok(found(client.get_image(name, Some(project)).await)?.filter(|it| it.project.id == project))
+    Ok(found(client.get_image(name, Some(project)).await)?.filter(|image| image.project.id == project))
 }
 
 /// The settings that make a new database behave like the exported one, also in a city with another time zone.
@@ -50,7 +51,9 @@ impl Import<'_> {
             self.note(format!("image {} is private here", source.name));
         }
         let image = self.client.get_image(&self.files.provide(Item::Image(source)).await?, None).await?;
-        let Progress::Incomplete(made) = self.progress(Some(image), |it| &it.labels) else { return Ok(()) };
+        let Progress::Incomplete(made) = self.progress(Some(image), |image| &image.labels) else {
+            return Ok(());
+        };
         let change = v1::ImageChange {
             protected: Some(source.protected),
             deactivated: Some(source.deactivated),
@@ -92,7 +95,7 @@ impl Import<'_> {
             made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
         }
         let copies_data = made.spec.encryption == EncryptionState::Converting || made.spec.flattened;
-        if let Some(base) = made.spec.image.as_ref().filter(|it| copies_data && is_temporary(it))
+        if let Some(base) = made.spec.image.as_ref().filter(|image| copies_data && is_temporary(image))
             && let Some(image) = own_image(client, &self.project.id, &base.name).await?
         {
             client.delete_image(&image.id, None).await?;
@@ -110,7 +113,7 @@ impl Import<'_> {
             replicas: Some(source.spec.wanted_replicas),
             share: true,
             private: source.spec.share.as_ref().is_some_and(|share| share.private),
-            network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
+            network: self.network_of(source.spec.share.as_ref().and_then(|share| share.network.as_ref())),
             ..Default::default()
         };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
@@ -163,16 +166,18 @@ impl Import<'_> {
             settings: kept_settings(it, &made.spec),
             ..Default::default()
         };
-        let inner = it.databases.iter().filter(|it| !made.spec.databases.contains(it));
-        let inner = inner.map(|it| DatabaseChange { database: Some(it.clone()), ..Default::default() });
+        let inner = it.databases.iter().filter(|database| !made.spec.databases.contains(database));
+        let inner =
+            inner.map(|database| DatabaseChange { database: Some(database.clone()), ..Default::default() });
         let extensions = it
             .extensions
             .iter()
-            .map(|it| DatabaseChange { extension: Some(it.clone()), ..Default::default() });
-        let users = it.users.iter().filter(|it| !made.spec.users.contains(it)).map(|name| DatabaseChange {
-            user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
-            ..Default::default()
-        });
+            .map(|extension| DatabaseChange { extension: Some(extension.clone()), ..Default::default() });
+        let users =
+            it.users.iter().filter(|user| !made.spec.users.contains(user)).map(|name| DatabaseChange {
+                user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
+                ..Default::default()
+            });
         for change in [first].into_iter().chain(inner).chain(extensions).chain(users).collect::<Vec<_>>() {
             client.change_resource::<v1::Database>(&made.id, None, &change).await?;
         }
@@ -193,7 +198,7 @@ impl Import<'_> {
         let (name, project) = (&source.name, &self.project.name);
         let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);
         for user in &source.spec.users {
-            if !bindings().any(|it| it.database.id == source.id && it.user == *user) {
+            if !bindings().any(|binding| binding.database.id == source.id && binding.user == *user) {
                 self.note(format!(
                     "user {user} of database {name} needs a new password: scpctl db user password {name} {user} --project {project}"
                 ));

@@ -35,7 +35,7 @@ impl Import<'_> {
         compare: impl Fn(&Resource<T>, &Resource<T>) -> Vec<Option<String>>,
     ) -> Result<()> {
         for now in description::list::<T>(self.client, &self.project.id).await? {
-            let Some(before) = exported.iter().find(|it| it.name == now.name) else { continue };
+            let Some(before) = exported.iter().find(|resource| resource.name == now.name) else { continue };
             for difference in compare(before, &now).into_iter().flatten() {
                 self.note(format!("{kind} {}: {difference}", now.name));
             }
@@ -47,7 +47,7 @@ impl Import<'_> {
         self.compare_data().await?;
         self.compare_addresses().await?;
         for now in description::list_vms(self.client, &self.project.id).await? {
-            let Some(before) = self.source.vms.iter().find(|it| it.name == now.name) else { continue };
+            let Some(before) = self.source.vms.iter().find(|vm| vm.name == now.name) else { continue };
             let size = |vm: &v1::Vm| (vm.resources.vcpus, vm.resources.memory_mib);
             if size(before) != size(&now) {
                 self.note(format!("vm {}: it has the flavor {}, of another size", now.name, now.flavor));
@@ -58,16 +58,18 @@ impl Import<'_> {
 
     pub(super) fn note_openstack_names(&self) {
         fn of<T>(all: &[Resource<T>]) -> impl Iterator<Item = (&String, &Option<v1::Annotations>)> {
-            all.iter().map(|it| (&it.name, &it.annotations))
+            all.iter().map(|resource| (&resource.name, &resource.annotations))
         }
         let it = self.source;
         let networks = of(&it.networks).chain(of(&it.subnets)).chain(of(&it.routers)).chain(of(&it.ports));
         let others = of(&it.security_groups).chain(of(&it.floating_ips)).chain(of(&it.server_groups));
         let services = of(&it.volumes).chain(of(&it.databases)).chain(of(&it.load_balancers));
         let all = (networks.chain(others).chain(services))
-            .chain(it.vms.iter().map(|it| (&it.name, &it.annotations)))
-            .chain(it.images.iter().map(|it| (&it.name, &it.annotations)));
-        let has_names = |it: &v1::Annotations| it.display_name.is_some() || !it.tags.is_empty();
+            .chain(it.vms.iter().map(|vm| (&vm.name, &vm.annotations)))
+            .chain(it.images.iter().map(|image| (&image.name, &image.annotations)));
+        let has_names = |annotations: &v1::Annotations| {
+            annotations.display_name.is_some() || !annotations.tags.is_empty()
+        };
         let named: Vec<&str> =
             all.filter(|it| it.1.as_ref().is_some_and(has_names)).map(|it| it.0.as_str()).collect();
         if !named.is_empty() {
@@ -83,9 +85,10 @@ impl Import<'_> {
             let is_data_disk = !before.spec.boots && before.spec.share.is_none();
             let image =
                 now.spec.image.as_ref().filter(|_| now.spec.encryption == EncryptionState::Unencrypted);
-            let limit = |it: &v1::Volume| it.iops_limit.or(it.mib_per_s_limit);
-            let address =
-                |it: &v1::Volume| it.share.as_ref().and_then(|it| it.address.clone()).unwrap_or_default();
+            let limit = |volume: &v1::Volume| volume.iops_limit.or(volume.mib_per_s_limit);
+            let address = |volume: &v1::Volume| {
+                volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()
+            };
             vec![
                 lost_encryption(before.spec.encryption, now.spec.encryption),
                 (is_data_disk && before.id != now.id)
@@ -113,15 +116,17 @@ impl Import<'_> {
     async fn compare_addresses(&self) -> Result<()> {
         let source = self.source;
         let router = |before: &Resource<v1::Router>, _: &Resource<v1::Router>| {
-            let external = before.spec.settings.external_network.as_ref().filter(|it| !it.is_empty());
+            let external =
+                before.spec.settings.external_network.as_ref().filter(|network| !network.is_empty());
             vec![external.map(|it| format!("its external network {it} belongs to the other city"))]
         };
         self.compare("router", &source.routers, router).await?;
         let floating = |before: &Resource<v1::FloatingIp>, now: &Resource<v1::FloatingIp>| {
-            let is_lost =
-                |it: &&v1::PortForward| !now.spec.forwards.iter().any(|there| there.port == it.port);
+            let is_lost = |forward: &&v1::PortForward| {
+                !now.spec.forwards.iter().any(|there| there.port == forward.port)
+            };
             let lost = before.spec.forwards.iter().filter(is_lost);
-            let lost = lost.map(|it| Some(format!("it does not forward {}", it.port)));
+            let lost = lost.map(|forward| Some(format!("it does not forward {}", forward.port)));
             lost.chain([changed("its address", &before.spec.address, &now.spec.address)]).collect()
         };
         self.compare("floating IP", &source.floating_ips, floating).await?;

@@ -94,8 +94,8 @@ impl Files for ProjectImport {
 
 pub(crate) async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
     let (mut differences, mut bytes) = (request.run(request, host).await?, 0);
-    differences.retain(|it| {
-        bytes += json!(it).to_string().len() + 1;
+    differences.retain(|difference| {
+        bytes += json!(difference).to_string().len() + 1;
         bytes <= RESULT_BYTES_MAX
     });
     Ok(Imported { differences, is_truncated: bytes > RESULT_BYTES_MAX })
@@ -165,9 +165,10 @@ struct Head<'a> {
 }
 
 impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
-    fn from(it: &'a Resource<T>) -> Self {
-        let (id, name, labels, annotations) = (&it.id, &it.name, &it.labels, it.annotations.as_ref());
-        Self { collection: T::PATH, id, name, labels, annotations, is_protected: it.protected }
+    fn from(resource: &'a Resource<T>) -> Self {
+        let (id, name, labels, annotations) =
+            (&resource.id, &resource.name, &resource.labels, resource.annotations.as_ref());
+        Self { collection: T::PATH, id, name, labels, annotations, is_protected: resource.protected }
     }
 }
 
@@ -203,28 +204,28 @@ impl<'a> Import<'a> {
             self.host.publish().await?;
         }
         self.networks().await?;
-        for it in &source.shares {
-            self.share(it).await.map_err(within("share", &it.name))?;
+        for share in &source.shares {
+            self.share(share).await.map_err(within("share", &share.name))?;
         }
-        for it in &source.databases {
-            self.database(it).await.map_err(within("database", &it.name))?;
+        for database in &source.databases {
+            self.database(database).await.map_err(within("database", &database.name))?;
         }
-        for it in &source.security_groups {
-            self.rules(it).await.map_err(within("security group", &it.name))?;
+        for group in &source.security_groups {
+            self.rules(group).await.map_err(within("security group", &group.name))?;
         }
-        for it in &source.images {
-            self.image(it).await.map_err(within("image", &it.name))?;
+        for image in &source.images {
+            self.image(image).await.map_err(within("image", &image.name))?;
         }
-        for it in &source.volumes {
-            self.volume(it).await.map_err(within("volume", &it.name))?;
+        for volume in &source.volumes {
+            self.volume(volume).await.map_err(within("volume", &volume.name))?;
         }
         self.workloads().await?;
         self.note_openstack_names();
         self.differences().await?;
         self.host.publish().await?;
         let mut outcome = self.roles().await;
-        for it in &source.apps {
-            outcome = outcome.and(self.roll_out(it).await.map_err(within("app", &it.name)));
+        for app in &source.apps {
+            outcome = outcome.and(self.roll_out(app).await.map_err(within("app", &app.name)));
         }
         outcome
     }
@@ -234,8 +235,11 @@ impl<'a> Import<'a> {
     async fn adds_to_earlier_import(&self) -> Result<bool> {
         let vms = description::list_vms(self.client, &self.project.id).await?;
         let volumes = description::list::<v1::Volume>(self.client, &self.project.id).await?;
-        let volumes = volumes.iter().filter(|it| it.spec.share.is_none()).map(|it| (&it.id, &it.labels));
-        let mut all = vms.iter().map(|it| (&it.id, &it.labels)).chain(volumes);
+        let volumes = volumes
+            .iter()
+            .filter(|volume| volume.spec.share.is_none())
+            .map(|volume| (&volume.id, &volume.labels));
+        let mut all = vms.iter().map(|vm| (&vm.id, &vm.labels)).chain(volumes);
         Ok(all.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
     }
 
@@ -245,7 +249,7 @@ impl<'a> Import<'a> {
         let project = &self.project.name;
         let present =
             self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;
-        let present = present.map(|it| it.roles).unwrap_or_default();
+        let present = present.map(|present| present.roles).unwrap_or_default();
         for (user, role) in &self.source.roles {
             if present.get(user) >= Some(role) {
                 continue;
@@ -296,17 +300,19 @@ impl<'a> Import<'a> {
     fn progress<T>(&self, found: Option<T>, labels: impl Fn(&T) -> &BTreeMap<String, String>) -> Progress<T> {
         match found {
             None => Progress::Missing,
-            Some(it) if labels(&it).get(LABEL).is_some_and(|value| value == self.mark) => Progress::Complete,
-            Some(it) => Progress::Incomplete(it),
+            Some(object) if labels(&object).get(LABEL).is_some_and(|value| value == self.mark) => {
+                Progress::Complete
+            }
+            Some(object) => Progress::Incomplete(object),
         }
     }
 
     async fn progress_of<T: ResourceKind>(&self, source: &Resource<T>) -> Result<Progress<Resource<T>>> {
         let there = found(self.client.get_resource::<T>(&source.name, Some(&self.project.id)).await)?;
-        if there.as_ref().is_some_and(|it| !is_marked(&it.labels, self.mark)) {
+        if there.as_ref().is_some_and(|there| !is_marked(&there.labels, self.mark)) {
             return Err(Error::new(Exit::Refused, "name_taken", "the project has another one of this name"));
         }
-        Ok(self.progress(there, |it| &it.labels))
+        Ok(self.progress(there, |there| &there.labels))
     }
 
     fn incomplete_label(&self) -> BTreeMap<String, String> {
@@ -377,11 +383,13 @@ impl<'a> Import<'a> {
             let what = format!("the data class of {kind} {}", source.name);
             self.attempt(&what, client.set_data_class(&self.project.id, &set).await)?;
         }
-        if let Some(it) = source.annotations.filter(|it| it.description.is_some() || !it.metadata.is_empty())
+        if let Some(annotations) = source
+            .annotations
+            .filter(|annotations| annotations.description.is_some() || !annotations.metadata.is_empty())
         {
             let metadata =
-                it.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-            let change = v1::AnnotationsChange { description: it.description.clone(), metadata };
+                annotations.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+            let change = v1::AnnotationsChange { description: annotations.description.clone(), metadata };
             client.annotate(&kind, id, None, &change).await?;
         }
         if source.is_protected {
@@ -396,6 +404,6 @@ impl<'a> Import<'a> {
 
     /// Returns the network's name, or `None` for the project's own.
     fn network_of(&self, network: Option<&v1::Reference>) -> Option<String> {
-        network.filter(|it| self.source.has_network(it)).map(|it| it.name.clone())
+        network.filter(|network| self.source.has_network(network)).map(|network| network.name.clone())
     }
 }

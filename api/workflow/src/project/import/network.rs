@@ -14,46 +14,55 @@ impl Import<'_> {
     pub(super) async fn networks(&self) -> Result<()> {
         let source = self.source;
         self.host.say("Importing networks and security groups.".into());
-        for it in &source.networks {
-            if it.spec.external_network.is_some() {
+        for network in &source.networks {
+            if network.spec.external_network.is_some() {
                 self.note(format!(
                     "network {} is not imported, nor are its subnets and ports: it is bridged to a LAN of the other city",
-                    it.name
+                    network.name
                 ));
                 continue;
             }
-            self.ensure(it, &v1::NetworkCreate { settings: it.spec.settings.clone(), ..Default::default() })
-                .await?;
+            self.ensure(
+                network,
+                &v1::NetworkCreate { settings: network.spec.settings.clone(), ..Default::default() },
+            )
+            .await?;
         }
-        for it in source.subnets.iter().filter(|it| source.has_network(&it.spec.network)).collect::<Vec<_>>()
+        for subnet in source
+            .subnets
+            .iter()
+            .filter(|subnet| source.has_network(&subnet.spec.network))
+            .collect::<Vec<_>>()
         {
             let request = v1::SubnetCreate {
-                network: it.spec.network.name.clone(),
-                range: it.spec.range.clone(),
-                gateway: Some(it.spec.gateway.clone()).filter(|it| !it.is_empty()),
-                settings: it.spec.settings.clone(),
+                network: subnet.spec.network.name.clone(),
+                range: subnet.spec.range.clone(),
+                gateway: Some(subnet.spec.gateway.clone()).filter(|gateway| !gateway.is_empty()),
+                settings: subnet.spec.settings.clone(),
                 ..Default::default()
             };
-            self.ensure(it, &request).await?;
+            self.ensure(subnet, &request).await?;
         }
-        for it in &source.security_groups {
+        for group in &source.security_groups {
             let request =
-                v1::SecurityGroupCreate { admits_members: it.spec.admits_members, ..Default::default() };
-            self.begin(it, &request).await.map_err(within("security group", &it.name))?;
+                v1::SecurityGroupCreate { admits_members: group.spec.admits_members, ..Default::default() };
+            self.begin(group, &request).await.map_err(within("security group", &group.name))?;
         }
-        for it in source.ports.iter().filter(|it| source.has_network(&it.spec.network)).collect::<Vec<_>>() {
+        for port in
+            source.ports.iter().filter(|port| source.has_network(&port.spec.network)).collect::<Vec<_>>()
+        {
             let request = v1::PortCreate {
-                id: Some(it.id.clone()),
-                network: it.spec.network.name.clone(),
-                mac: Some(it.spec.mac.clone()),
-                security_groups: it.spec.security_groups.iter().map(|it| it.name.clone()).collect(),
-                settings: it.spec.settings.clone(),
+                id: Some(port.id.clone()),
+                network: port.spec.network.name.clone(),
+                mac: Some(port.spec.mac.clone()),
+                security_groups: port.spec.security_groups.iter().map(|group| group.name.clone()).collect(),
+                settings: port.spec.settings.clone(),
                 ..Default::default()
             };
-            self.ensure(it, &request).await?;
+            self.ensure(port, &request).await?;
         }
-        for it in &source.routers {
-            self.router(it).await.map_err(within("router", &it.name))?;
+        for router in &source.routers {
+            self.router(router).await.map_err(within("router", &router.name))?;
         }
         Ok(())
     }
@@ -76,23 +85,25 @@ impl Import<'_> {
     async fn router(&self, source: &Resource<v1::Router>) -> Result<()> {
         let (all, router) = (self.source, &source.spec);
         let is_connected =
-            |subnet: &&Resource<v1::Subnet>| router.subnets.iter().any(|it| it.id == subnet.id);
+            |subnet: &&Resource<v1::Subnet>| router.subnets.iter().any(|connected| connected.id == subnet.id);
         let is_whole = |network: &&v1::Reference| {
             all.has_network(network)
                 && all
                     .subnets
                     .iter()
-                    .filter(|it| it.spec.network.id == network.id)
-                    .all(|it| is_connected(&it))
+                    .filter(|subnet| subnet.spec.network.id == network.id)
+                    .all(|subnet| is_connected(&subnet))
         };
-        let networks = router.networks.iter().filter(is_whole).map(|it| it.name.clone()).collect();
+        let networks = router.networks.iter().filter(is_whole).map(|network| network.name.clone()).collect();
         let request = v1::RouterCreate { networks, no_way_out: !router.way_out, ..Default::default() };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
-        let subnets = all.subnets.iter().filter(is_connected).filter(|it| all.has_network(&it.spec.network));
-        let missing = subnets.filter(|it| !made.spec.subnets.iter().any(|there| there.name == it.name));
+        let subnets =
+            all.subnets.iter().filter(is_connected).filter(|subnet| all.has_network(&subnet.spec.network));
+        let missing =
+            subnets.filter(|subnet| !made.spec.subnets.iter().any(|there| there.name == subnet.name));
         let change = v1::RouterChange {
             connect_subnets: missing
-                .map(|it| v1::RouterInterface { subnet: it.name.clone(), port: None })
+                .map(|subnet| v1::RouterInterface { subnet: subnet.name.clone(), port: None })
                 .collect(),
             settings: v1::RouterSettings { external_network: None, ..router.settings.clone() },
             ..Default::default()

@@ -20,36 +20,36 @@ pub(super) fn own_routes(routes: &[String]) -> &[String] {
 impl Import<'_> {
     pub(super) async fn workloads(&self) -> Result<()> {
         let source = self.source;
-        for it in &source.keypairs {
-            self.keypair(it).await.map_err(within("keypair", &it.name))?;
+        for keypair in &source.keypairs {
+            self.keypair(keypair).await.map_err(within("keypair", &keypair.name))?;
         }
-        for it in &source.server_groups {
+        for group in &source.server_groups {
             let request = v1::ServerGroupCreate {
                 id: None,
-                name: it.name.clone(),
+                name: group.name.clone(),
                 project: None,
-                policy: it.spec.policy,
+                policy: group.spec.policy,
             };
-            self.ensure(it, &request).await?;
+            self.ensure(group, &request).await?;
         }
-        for it in &source.vms {
-            self.vm(it).await.map_err(within("vm", &it.name))?;
+        for vm in &source.vms {
+            self.vm(vm).await.map_err(within("vm", &vm.name))?;
         }
-        for it in &source.apps {
-            self.application(it).await.map_err(within("app", &it.name))?;
+        for app in &source.apps {
+            self.application(app).await.map_err(within("app", &app.name))?;
         }
-        for it in &source.floating_ips {
-            self.attempt(&format!("floating IP {}", it.name), self.floating_ip(it).await)?;
+        for floating_ip in &source.floating_ips {
+            self.attempt(&format!("floating IP {}", floating_ip.name), self.floating_ip(floating_ip).await)?;
         }
-        for it in &source.load_balancers {
-            self.load_balancer(it).await.map_err(within("lb", &it.name))?;
+        for balancer in &source.load_balancers {
+            self.load_balancer(balancer).await.map_err(within("lb", &balancer.name))?;
         }
         Ok(())
     }
 
     async fn keypair(&self, source: &v1::Keypair) -> Result<()> {
         let there = found(self.client.get_keypair(&source.name, Some(&self.project.id)).await)?;
-        let made = match self.progress(there, |it| &it.labels) {
+        let made = match self.progress(there, |there| &there.labels) {
             Progress::Missing => {
                 let (name, public_key) = (source.name.clone(), source.public_key.clone());
                 self.client
@@ -74,7 +74,10 @@ impl Import<'_> {
     }
 
     fn has_vm(&self, vm: &v1::Reference) -> bool {
-        self.source.vms.iter().any(|it| it.id == vm.id && self.source.disks_of(it).is_some())
+        self.source
+            .vms
+            .iter()
+            .any(|exported| exported.id == vm.id && self.source.disks_of(exported).is_some())
     }
 
     async fn vm(&self, source: &v1::Vm) -> Result<()> {
@@ -85,7 +88,7 @@ impl Import<'_> {
         };
         self.note_vm(source, disks.len());
         let there = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
-        let made = match self.progress(there, |it| &it.labels) {
+        let made = match self.progress(there, |there| &there.labels) {
             Progress::Missing => {
                 self.host.say(format!("Creating vm {name}."));
                 let request = self.vm_request(source, &disks).await?;
@@ -114,7 +117,7 @@ impl Import<'_> {
             (source.zone.is_some(), "it is not bound to a zone"),
             (source.locked || source.paused, "it is neither locked nor paused"),
             (
-                cd.is_some_and(|cd| !self.source.images.iter().any(|it| it.id == cd.id)),
+                cd.is_some_and(|cd| !self.source.images.iter().any(|image| image.id == cd.id)),
                 "its CD drive is empty",
             ),
             (self.keypairs_of(source).count() < source.ssh_keys.len(), "an SSH key is only on its disk"),
@@ -125,16 +128,19 @@ impl Import<'_> {
     }
 
     fn keypairs_of(&self, vm: &v1::Vm) -> impl Iterator<Item = String> {
-        let keypairs =
-            vm.ssh_keys.iter().filter_map(|key| self.source.keypairs.iter().find(|it| it.public_key == *key));
-        keypairs.map(|it| it.name.clone())
+        let keypairs = vm
+            .ssh_keys
+            .iter()
+            .filter_map(|key| self.source.keypairs.iter().find(|keypair| keypair.public_key == *key));
+        keypairs.map(|keypair| keypair.name.clone())
     }
 
     /// Builds the request for a VM. Omits the user data, because cloud-init may take the VM for a new
     /// instance, and run it again on a disk that already has data.
     async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
-        let (it, size) = (&source.hardware, |it: &v1::Resources| (it.vcpus, it.memory_mib));
-        let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|it| it.id == cd.id));
+        let (it, size) =
+            (&source.hardware, |resources: &v1::Resources| (resources.vcpus, resources.memory_mib));
+        let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|image| image.id == cd.id));
         let hardware = v1::HardwareChange {
             firmware: Some(it.firmware),
             disk_bus: Some(it.disk_bus),
@@ -143,16 +149,16 @@ impl Import<'_> {
             tpm: Some(it.tpm),
             clock: Some(it.clock),
             cd_drive: Some(it.cd_drive),
-            cdrom: cd.map(|it| it.name.clone()),
+            cdrom: cd.map(|image| image.name.clone()),
             boot: Some(it.boot),
         };
         let flavor = match found(self.client.get_flavor(&source.flavor).await)? {
             Some(same) if size(&same.resources) == size(&source.resources) => same.id,
             Some(_) | None => fitting_flavor(source.resources, "ask", self.host).await?,
         };
-        let mut volumes = disks.iter().map(|it| v1::VmVolume {
-            volume: it.name.clone(),
-            delete_with_vm: it.spec.boots && !source.has_boot_volume,
+        let mut volumes = disks.iter().map(|disk| v1::VmVolume {
+            volume: disk.name.clone(),
+            delete_with_vm: disk.spec.boots && !source.has_boot_volume,
         });
         let ports = self.source.ports_of(source).into_iter();
         Ok(v1::VmCreate {
@@ -165,7 +171,9 @@ impl Import<'_> {
             affinity: source.affinity.clone(),
             restart: source.restart,
             power: if self.request.stopped { v1::Power::Stopped } else { source.power },
-            ports: ports.map(|it| v1::VmPort { port: Some(it.name.clone()), ..Default::default() }).collect(),
+            ports: ports
+                .map(|port| v1::VmPort { port: Some(port.name.clone()), ..Default::default() })
+                .collect(),
             boot_volume: volumes.next(),
             volumes: volumes.collect(),
             labels: self.incomplete_label(),
@@ -173,9 +181,11 @@ impl Import<'_> {
         })
     }
 
-    fn lacks_data(&self, it: &v1::App) -> bool {
-        let mut shares = it.mounts.iter().map(|it| &it.share).chain(&it.persistent_share);
-        it.databases.iter().any(|it| !self.source.databases.iter().any(|db| db.id == it.database.id))
+    fn lacks_data(&self, app: &v1::App) -> bool {
+        let mut shares = app.mounts.iter().map(|mount| &mount.share).chain(&app.persistent_share);
+        app.databases
+            .iter()
+            .any(|database| !self.source.databases.iter().any(|db| db.id == database.database.id))
             || shares.any(|name| !self.source.shares.iter().any(|share| share.name == *name))
     }
 
@@ -270,7 +280,7 @@ impl Import<'_> {
             default_route: Some(it.default_route),
             staff_only: it.staff_only.clone().or_else(|| self.stays_public(it)),
             allow_http: Some(it.allow_http),
-            security_groups: Some(it.security_groups.iter().map(|it| it.name.clone()).collect()),
+            security_groups: Some(it.security_groups.iter().map(|group| group.name.clone()).collect()),
             cron: it.cron.clone(),
             ..Default::default()
         })
@@ -289,17 +299,20 @@ impl Import<'_> {
         let (it, client) = (&source.spec, self.client);
         let external =
             found(client.get_resource::<v1::ExternalNetwork>(&it.external_network.name, None).await)?;
-        let port = it.port.as_ref().map(|it| it.name.clone());
-        let request =
-            v1::FloatingIpCreate { external_network: external.map(|it| it.id), port, ..Default::default() };
+        let port = it.port.as_ref().map(|port| port.name.clone());
+        let request = v1::FloatingIpCreate {
+            external_network: external.map(|network| network.id),
+            port,
+            ..Default::default()
+        };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         for forward in it
             .forwards
             .iter()
-            .filter(|it| !made.spec.forwards.iter().any(|there| there.port == it.port))
+            .filter(|forward| !made.spec.forwards.iter().any(|there| there.port == forward.port))
             .collect::<Vec<_>>()
         {
-            let vm = forward.vm.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+            let vm = forward.vm.as_ref().map(|vm| vm.name.clone()).unwrap_or_default();
             let request = v1::PortForwardCreate { port: forward.port.clone(), vm, to: Some(forward.to) };
             let change = v1::FloatingIpChange { forward: vec![request], ..Default::default() };
             let changed = client.change_resource::<v1::FloatingIp>(&made.id, None, &change).await;
@@ -319,7 +332,7 @@ impl Import<'_> {
         let everybody = || vec![scp_model::network::IpRange::ALL_IPV4.to_string()];
         let settings = v1::LoadBalancerChange {
             member_port: Some(it.member_port),
-            add_members: members.map(|it| it.name.clone()).collect(),
+            add_members: members.map(|member| member.name.clone()).collect(),
             selector: Some(it.selector.clone()),
             health_path: it.health_path.clone(),
             sticky: Some(it.sticky),

@@ -82,7 +82,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
     let name = args.new_name.as_ref().map_or_else(|| description.project.name.clone(), ToString::to_string);
-    let left_out = args.without.iter().map(|it| format!("{}: left out with --without", it.replace('/', " ")));
+    let left_out =
+        args.without.iter().map(|omitted| format!("{}: left out with --without", omitted.replace('/', " ")));
     let mut report = Report {
         project: name,
         not_exported: description.not_exported.clone(),
@@ -91,7 +92,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if !args.dry_run {
         let import = Import::prepare(args, &export, &mut report, app).await?;
         if let Err(mut error) = import.all(&mut report.differences).await {
-            report.differences.iter().for_each(|it| app.out.talk(format!("differs: {it}")));
+            report.differences.iter().for_each(|difference| app.out.talk(format!("differs: {difference}")));
             error.why.extend(error.remedy.take());
             return Err(error
                 .remedy("repeat this command, which continues; --without KIND/NAME leaves an object out"));
@@ -99,9 +100,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         let differences = count(report.differences.len(), "difference");
         app.out.talk(format!("The project {} is imported, with {differences}.", report.project));
     }
-    app.out.data(&report, |it| {
-        let lacking = it.not_exported.iter().map(|it| format!("not exported: {}\n", clean(it)));
-        lacking.chain(it.differences.iter().map(|it| format!("differs: {}\n", clean(it)))).collect()
+    app.out.data(&report, |report| {
+        let lacking = report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing)));
+        lacking
+            .chain(report.differences.iter().map(|difference| format!("differs: {}\n", clean(difference))))
+            .collect()
     })
 }
 
@@ -119,10 +122,10 @@ struct Import<'a> {
 
 impl Import<'_> {
     fn request(&self) -> ProjectImport {
-        let size = |it: &v1::Resource<v1::Volume>| {
+        let size = |volume: &v1::Resource<v1::Volume>| {
             (
-                it.name.clone(),
-                share_tar::share_size_mib(self.export.size_bytes(Item::Share(it)), it.spec.size_mib),
+                volume.name.clone(),
+                share_tar::share_size_mib(self.export.size_bytes(Item::Share(volume)), volume.spec.size_mib),
             )
         };
         ProjectImport {
@@ -145,11 +148,11 @@ impl Import<'_> {
         let imported = if self.args.direct { None } else { self.on_servers(&request).await? };
         // If the servers truncated their list of differences, repeat the import's steps locally to get the
         // full list. After a complete import, the steps only recompute the differences.
-        let runs_here = imported.as_ref().is_none_or(|it| it.is_truncated);
+        let runs_here = imported.as_ref().is_none_or(|report| report.is_truncated);
         differences.extend(imported.unwrap_or_default().differences);
         if runs_here {
             let mut further = request.run(self, self.app).await?;
-            further.retain(|it| !differences.contains(it));
+            further.retain(|difference| !differences.contains(difference));
             differences.extend(further);
         }
         if self.app.global.wait {

@@ -17,7 +17,7 @@ use crate::{
 };
 
 fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
-    let policy = rules.policy.iter().map(|it| it.rule.clone()).collect();
+    let policy = rules.policy.iter().map(|clause| clause.rule.clone()).collect();
     v1::DataRulesSet { classes: rules.classes.clone(), policy, move_data: false }
 }
 
@@ -27,7 +27,8 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
     let (client, quota) = (app.client().await?, &source.project.quota);
     let department = match &args.department {
         Some(given) => Some(given.clone()),
-        None => found(client.get_department(&source.project.department.name).await)?.map(|it| it.id),
+        None => found(client.get_department(&source.project.department.name).await)?
+            .map(|department| department.id),
     };
     let quota = v1::QuotaSet {
         vms: Some(quota.vms),
@@ -50,9 +51,9 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
     if client.get_data_rules(&project.id).await?.rules != source.data_rules {
         client.set_data_rules(&project.id, &rules_request(&source.data_rules)).await?;
     }
-    for it in &source.project.resources {
-        if project.resources.iter().any(|own| own.kind == it.kind && own.limit != it.limit) {
-            client.set_resource_quota(&project.id, &it.kind, it.limit).await?;
+    for quota in &source.project.resources {
+        if project.resources.iter().any(|own| own.kind == quota.kind && own.limit != quota.limit) {
+            client.set_resource_quota(&project.id, &quota.kind, quota.limit).await?;
         }
     }
     let labels: v1::LabelsSet =
@@ -60,9 +61,10 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
     if !labels.is_empty() {
         client.label::<v1::Project>("projects", &project.id, None, &labels).await?;
     }
-    if let Some(it) = &source.project.annotations {
-        let metadata = it.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-        let change = v1::AnnotationsChange { description: it.description.clone(), metadata };
+    if let Some(annotations) = &source.project.annotations {
+        let metadata =
+            annotations.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        let change = v1::AnnotationsChange { description: annotations.description.clone(), metadata };
         client.annotate("project", &project.id, None, &change).await?;
     }
     Ok(project)
@@ -76,11 +78,12 @@ impl<'a> Import<'a> {
         app: &'a App,
     ) -> Result<Self> {
         let (client, source, name) = (app.client().await?, &export.description, report.project.as_str());
-        for it in source.apps.iter().filter(|it| it.spec.program.root.is_some()) {
-            let checked = check_runtime(&it.spec.program, &client.app_settings().await?);
-            checked.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
+        for application in source.apps.iter().filter(|app| app.spec.program.root.is_some()) {
+            let checked = check_runtime(&application.spec.program, &client.app_settings().await?);
+            checked.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
         }
-        let qualified = args.department.as_ref().map_or_else(|| name.into(), |it| format!("{it}/{name}"));
+        let qualified =
+            args.department.as_ref().map_or_else(|| name.into(), |department| format!("{department}/{name}"));
         let project = match found(client.get_project(&qualified).await)? {
             Some(project) => project,
             None => create(args, export, name, app).await?,
@@ -115,11 +118,11 @@ impl<'a> Import<'a> {
     async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
         let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
         let (name, there) = (&self.project.name, rules_request(&self.source.data_rules));
-        let classes = there.classes.iter().filter(|it| !here.classes.contains(it));
-        let lacking = classes.chain(there.policy.iter().filter(|it| !here.policy.contains(it)));
+        let classes = there.classes.iter().filter(|class| !here.classes.contains(class));
+        let lacking = classes.chain(there.policy.iter().filter(|clause| !here.policy.contains(clause)));
         let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
         let former = &self.export.statement.country;
-        let names_home = |it: &String| it.contains("home") && here.policy.contains(it);
+        let names_home = |clause: &String| clause.contains("home") && here.policy.contains(clause);
         if country != former && there.policy.iter().any(names_home) {
             differences.push(format!("home in the policy meant {former}, and means {country} here"));
         }
@@ -130,7 +133,8 @@ impl<'a> Import<'a> {
             differences.push(format!("the policy of {name} lacks {lacking}"));
             return Ok(());
         }
-        let clauses: String = there.policy.iter().map(|it| format!(" --clause {}", quoted(it))).collect();
+        let clauses: String =
+            there.policy.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
         let classes = quoted(&there.classes.join(","));
         Err(CliError::new(Exit::Refused, "policy_differs", format!("the policy of {name} lacks {lacking}"))
             .because("nothing was imported; --keep-policy accepts the project as it is")
@@ -138,10 +142,12 @@ impl<'a> Import<'a> {
     }
 
     async fn taken<T: ResourceKind>(&self, wanted: &[Resource<T>]) -> Result<Vec<String>> {
-        let wanted: BTreeSet<String> = wanted.iter().map(|it| it.name.to_lowercase()).collect();
+        let wanted: BTreeSet<String> = wanted.iter().map(|resource| resource.name.to_lowercase()).collect();
         let all = description::list::<T>(self.client, &self.project.id).await?.into_iter();
-        let taken = all.filter(|it| wanted.contains(&it.name.to_lowercase()) && !self.is_marked(&it.labels));
-        Ok(taken.map(|it| format!("{} {}", T::WORD, it.name)).collect())
+        let taken = all.filter(|resource| {
+            wanted.contains(&resource.name.to_lowercase()) && !self.is_marked(&resource.labels)
+        });
+        Ok(taken.map(|resource| format!("{} {}", T::WORD, resource.name)).collect())
     }
 
     async fn check_names(&self) -> Result<()> {
@@ -176,10 +182,10 @@ impl<'a> Import<'a> {
                 taken.push(format!("image {}", it.name));
             }
         }
-        for it in description::list_keypairs(client, project).await? {
-            let same = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&it.name));
-            if same.is_some_and(|key| key.fingerprint != it.fingerprint) {
-                taken.push(format!("keypair {}", it.name));
+        for keypair in description::list_keypairs(client, project).await? {
+            let same = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&keypair.name));
+            if same.is_some_and(|key| key.fingerprint != keypair.fingerprint) {
+                taken.push(format!("keypair {}", keypair.name));
             }
         }
         if taken.is_empty() {

@@ -100,7 +100,7 @@ impl Import<'_> {
         };
         let (mut request, items) = (plan.clone(), plan.needed_items(self.app).await?);
         let (disks, mut others): (Vec<_>, Vec<_>) =
-            items.into_iter().partition(|it| matches!(it, Item::Image(_) | Item::Volume(_)));
+            items.into_iter().partition(|item| matches!(item, Item::Image(_) | Item::Volume(_)));
         if others.len() > FILES_MAX || json!(plan).to_string().len() > REQUEST_BYTES_MAX {
             return decline("the project has too many objects for one operation");
         }
@@ -115,7 +115,7 @@ impl Import<'_> {
         }
         // Upload the largest file first. An unused file expires an hour after its upload ends, so all uploads
         // except the first must fit into that hour.
-        others.sort_by_key(|it| Reverse(self.export.size_bytes(*it)));
+        others.sort_by_key(|item| Reverse(self.export.size_bytes(*item)));
         let mut first_stored_at: Option<Instant> = None;
         for item in others {
             match self.store(item).await {
@@ -146,7 +146,7 @@ impl Import<'_> {
 
     async fn wait_for(&self, operation: v1::Operation) -> Result<v1::Operation> {
         let id = operation.id.clone();
-        let is_undone = |it: v1::Operation| it.error.is_some() && it.created.is_empty();
+        let is_undone = |operation: v1::Operation| operation.error.is_some() && operation.created.is_empty();
         match follow(self.app, async |client| client.wait_for_operation(operation).await).await {
             Err(error) if self.client.get_operation(&id).await.is_ok_and(is_undone) => Err(error.because(
                 "it leaves nothing new but the project and the uploaded images, which a repeat uses",

@@ -108,8 +108,9 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
     if applications.is_empty() {
         let error =
             CliError::usage(format!("{} holds no package that can be analysed", args.package.display()));
-        let error =
-            skipped.iter().fold(error, |error, it| error.because(format!("{}: {}", it.package, it.error)));
+        let error = skipped
+            .iter()
+            .fold(error, |error, skipped| error.because(format!("{}: {}", skipped.package, skipped.error)));
         return Err(error.remedy("if the directory is one application, add --folder=false"));
     }
     Ok(Survey::new(applications, skipped))

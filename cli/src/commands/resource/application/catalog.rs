@@ -94,8 +94,8 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     let description = match &args.description {
         Some(given) => given.clone(),
         None => {
-            let earlier = client.catalog().await?.entries.into_iter().find(|it| it.name == source.name);
-            earlier.map(|it| it.description).unwrap_or_default()
+            let earlier = client.catalog().await?.entries.into_iter().find(|entry| entry.name == source.name);
+            earlier.map(|entry| entry.description).unwrap_or_default()
         }
     };
     let entry = client.publish_app(&source.id, &v1::AppPublish { package, release, description }).await?;
@@ -128,12 +128,16 @@ async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let changes = persistent::changes(source, app).await?;
-    Ok(changes.into_iter().filter(|it| it.change == ChangeKind::Added).map(|it| it.path).collect())
+    Ok(changes
+        .into_iter()
+        .filter(|change| change.change == ChangeKind::Added)
+        .map(|change| change.path)
+        .collect())
 }
 
 fn summary(omitted: &[Omitted]) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    omitted.iter().for_each(|it| by_reason.entry(it.reason).or_default().push(&it.path));
+    omitted.iter().for_each(|omitted| by_reason.entry(omitted.reason).or_default().push(&omitted.path));
     let mut lines = Vec::new();
     for (reason, paths) in by_reason {
         let (named, others) = paths.split_at(paths.len().min(NAMED_MAX));
@@ -151,16 +155,16 @@ pub async fn unpublish(name: &str, app: &App) -> Result<()> {
 }
 
 fn rows(entries: &[v1::CatalogEntry]) -> String {
-    let row = |it: &v1::CatalogEntry| {
-        let engines: Vec<&str> = it.databases.iter().map(|it| it.engine.as_str()).collect();
+    let row = |entry: &v1::CatalogEntry| {
+        let engines: Vec<&str> = entry.databases.iter().map(|database| database.engine.as_str()).collect();
         [
-            format!("{}:{}", it.city, it.name),
-            it.release.to_string(),
-            it.program.root.clone().unwrap_or_else(|| it.program.runtime.clone()),
+            format!("{}:{}", entry.city, entry.name),
+            entry.release.to_string(),
+            entry.program.root.clone().unwrap_or_else(|| entry.program.runtime.clone()),
             engines.join(", "),
-            bytes(it.size_bytes),
-            it.published_at.to_string(),
-            it.description.clone(),
+            bytes(entry.size_bytes),
+            entry.published_at.to_string(),
+            entry.description.clone(),
         ]
     };
     table(
@@ -179,8 +183,8 @@ pub async fn list(app: &App) -> Result<()> {
             collect(v1::ListQuery::default(), |query| client.list_resources::<v1::Treaty>(query)).await?
         }
     };
-    treaties.retain(|it| {
-        it.spec.phase == v1::TreatyPhase::InForce && it.spec.questions.contains(&v1::Question::Apps)
+    treaties.retain(|treaty| {
+        treaty.spec.phase == v1::TreatyPhase::InForce && treaty.spec.questions.contains(&v1::Question::Apps)
     });
     let ask = async |city: &str| client.clone().with_city(city).catalog().await;
     let answers = join_all(treaties.iter().map(|treaty| ask(&treaty.name))).await;
@@ -189,8 +193,9 @@ pub async fn list(app: &App) -> Result<()> {
         let city = &treaty.name;
         match answer {
             // Use the city's name from the treaty, not the name that the city reports for itself.
-            Ok(catalog) => entries
-                .extend(catalog.entries.into_iter().map(|it| v1::CatalogEntry { city: city.clone(), ..it })),
+            Ok(catalog) => entries.extend(
+                catalog.entries.into_iter().map(|entry| v1::CatalogEntry { city: city.clone(), ..entry }),
+            ),
             Err(error) => {
                 silent = Some(
                     CliError::new(

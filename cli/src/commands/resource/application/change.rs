@@ -187,7 +187,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Unmount { name, path } => {
             let mut mounts = find(name, app).await?.spec.mounts;
-            let at = mounts.iter().position(|it| it.path == directory(path)).ok_or_else(|| {
+            let at = mounts.iter().position(|mount| mount.path == directory(path)).ok_or_else(|| {
                 CliError::not_found(format!("{path} is not a shared directory of {name}"))
                     .remedy(format!("see them: scpctl app show {name}"))
             })?;
@@ -221,8 +221,8 @@ pub async fn apply(name: &str, change: &AppChange, waits: bool, app: &App) -> Re
     Ok(changed)
 }
 
-fn owner(it: &Application) -> Owner<'_> {
-    Owner::new(&it.name, Some(it), None, &it.spec.program)
+fn owner(application: &Application) -> Owner<'_> {
+    Owner::new(&application.name, Some(application), None, &application.spec.program)
 }
 
 /// Normalises a directory path as `app push` does: relative to the package if it is inside it, and without
@@ -236,7 +236,7 @@ fn directory(path: &str) -> &str {
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
     let mut mounts = found.spec.mounts.clone();
-    mounts.retain(|it| it.path != path);
+    mounts.retain(|mount| mount.path != path);
     match args.share.clone() {
         Some(share) => {
             persistent::check_nothing_is_hidden(&found, &path, app).await?;
@@ -246,7 +246,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
         None => {
             let owner = share_owner(&found, app).await?;
             let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
-            create_shares(&owner, own.iter().map(|it| it.share.clone()).collect(), None, app).await?;
+            create_shares(&owner, own.iter().map(|mount| mount.share.clone()).collect(), None, app).await?;
             mounts.extend(own);
         }
     }

@@ -36,9 +36,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if set.is_empty() && unset.is_empty() && from_file.is_none() {
         let env = app.client().await?.app_env(name, app.within(name).as_deref()).await?;
         let line = |(key, value): (&String, &String)| clean(&format!("{key}={value}\n"));
-        return app.out.data(&env, |it| it.env.iter().map(line).collect());
+        return app.out.data(&env, |env| env.env.iter().map(line).collect());
     }
-    let readers = set.iter().filter(|it| !it.contains('=')).count()
+    let readers = set.iter().filter(|assignment| !assignment.contains('=')).count()
         + usize::from(from_file.as_deref().is_some_and(files::is_stdin));
     if readers > 1 && !terminal::is_there() {
         return Err(CliError::usage("standard input can give only one value")

@@ -30,12 +30,13 @@ fn full(line: &AppLogLine) -> String {
 
 pub async fn of_service(args: &Args, service: &str, app: &App) -> Result<()> {
     let found = super::find(&args.name, app).await?;
-    if found.spec.program.database_hosts.iter().any(|it| it == service) {
+    if found.spec.program.database_hosts.iter().any(|host| host == service) {
         let error = CliError::usage(format!("{service} of {} is a managed database", found.name));
-        let logs = found.spec.databases.iter().map(|it| format!("scpctl db logs {}", it.database.name));
+        let logs =
+            found.spec.databases.iter().map(|database| format!("scpctl db logs {}", database.database.name));
         return Err(error.remedy(format!("see its log: {}", logs.collect::<Vec<_>>().join(", or "))));
     }
-    let Some(service) = found.spec.services.iter().find(|it| it.name == service) else {
+    let Some(service) = found.spec.services.iter().find(|listed| listed.name == service) else {
         let error = CliError::usage(format!("{} has no service {service}", found.name));
         return Err(error.remedy(format!("see its services: scpctl app show {}", found.name)));
     };

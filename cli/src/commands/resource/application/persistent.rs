@@ -100,8 +100,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 fn rows(changes: &[FileChange]) -> String {
-    let row = |it: &FileChange| {
-        [it.change.word().into(), it.files.to_string(), bytes(it.size_bytes), it.path.clone()]
+    let row = |change: &FileChange| {
+        [change.change.word().into(), change.files.to_string(), bytes(change.size_bytes), change.path.clone()]
     };
     table(["CHANGE", "FILES", "SIZE", "PATH"], changes.iter().map(row))
 }
@@ -125,10 +125,11 @@ pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App)
     if found.spec.persistent_share.is_none() || found.spec.release.is_none() {
         return Ok(());
     }
-    let overlaps = |it: &FileChange| {
-        let written = Path::new(it.path.trim_end_matches('*'));
-        it.files > 0
-            && (written.starts_with(path) || it.path.ends_with('/') && Path::new(path).starts_with(written))
+    let overlaps = |change: &FileChange| {
+        let written = Path::new(change.path.trim_end_matches('*'));
+        change.files > 0
+            && (written.starts_with(path)
+                || change.path.ends_with('/') && Path::new(path).starts_with(written))
     };
     let Some(written) = changes(found, app).await?.into_iter().find(overlaps) else { return Ok(()) };
     let (name, quoted) = (&found.name, quoted(path));

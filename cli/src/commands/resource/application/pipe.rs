@@ -121,7 +121,7 @@ async fn ended(
     let tasks = client.get_resource::<v1::App>(owner, None).await?.spec.tasks;
     Ok(tasks
         .into_iter()
-        .find(|it| it.number == number && !matches!(it.phase.as_str(), "pending" | "running")))
+        .find(|task| task.number == number && !matches!(task.phase.as_str(), "pending" | "running")))
 }
 
 fn interrupted() -> CliError {
@@ -143,7 +143,7 @@ async fn copy_until(
 ) -> Result<bool> {
     let unwritable = |error| CliError::file(&std::env::temp_dir(), &error);
     loop {
-        if let Some(at) = pending.windows(word.len()).position(|it| it == word.as_bytes()) {
+        if let Some(at) = pending.windows(word.len()).position(|window| window == word.as_bytes()) {
             sink.write_all(&pending[..at]).map_err(unwritable)?;
             pending.drain(..at + word.len());
             return Ok(true);

@@ -93,7 +93,7 @@ impl Options {
             env.insert(CA_VARIABLE.into(), pem);
         }
         if let Some(user) = &self.registry_user {
-            let registry = self.image.as_ref().map(|it| &it.registry).or(self.registry.as_ref());
+            let registry = self.image.as_ref().map(|image| &image.registry).or(self.registry.as_ref());
             let registry = registry.ok_or_else(|| {
                 CliError::usage("the login has no registry")
                     .remedy("add --image, or for a Compose file --registry HOST")

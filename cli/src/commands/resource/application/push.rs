@@ -228,14 +228,14 @@ impl Args {
             stated
                 .push(scp_package::Database { name: bound.database.name.parse().ok(), ..Default::default() });
         }
-        let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, it)| {
+        let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, wanted)| {
             let is_first = at == 0;
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
-            let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
+            let (any_login, scheme) = (flags.any_login.or(wanted.any_login), flags.scheme.or(wanted.scheme));
             let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
-            let db_setting = it.settings.into_iter().chain(stated).collect();
+            let db_setting = wanted.settings.into_iter().chain(stated).collect();
             let binding = BindOptions {
-                db_name: flags.db_name.or(it.schema),
+                db_name: flags.db_name.or(wanted.schema),
                 db_user: flags.db_user,
                 any_login,
                 scheme,
@@ -243,11 +243,11 @@ impl Args {
             let options = DatabaseOptions { db_setting, ..self.database };
             PushDatabase {
                 dump: dump.take(),
-                version: it.version,
-                locale: it.locale,
-                extension: it.extension,
-                logins: it.logins,
-                ..services::database(it.name, it.engine, binding, options)
+                version: wanted.version,
+                locale: wanted.locale,
+                extension: wanted.extension,
+                logins: wanted.logins,
+                ..services::database(wanted.name, wanted.engine, binding, options)
             }
         });
         Ok(wanted.collect())
@@ -264,8 +264,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let name =
         name.ok_or_else(|| CliError::usage("the application has no name").remedy("add --name NAME"))?;
     let existing = find_if_any::<v1::App>(app, &name, app.project().as_deref()).await?;
-    let before = existing.as_ref().map(|it| &it.spec);
-    let network = before.and_then(|it| it.network.as_ref());
+    let before = existing.as_ref().map(|app| &app.spec);
+    let network = before.and_then(|before| before.network.as_ref());
     if network.zip(args.network.as_ref()).is_some_and(|(has, asked)| has.name != *asked && has.id != *asked) {
         return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
             .remedy("leave --network out, or push the package under another name"));
@@ -278,7 +278,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let checks_logins = city.as_ref().is_ok_and(|city| city.checks_logins);
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));
     describe(&plan, &prepared, &name, app);
-    selected.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
+    selected.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
     let mut databases = args.databases(&plan.settings, &owner, dump)?;
@@ -311,8 +311,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &App) -> Plan {
     let name = owner.name;
     let mounts = plan.mounts(owner, before);
-    for gone in
-        before.iter().flat_map(|it| &it.mounts).filter(|old| mounts.iter().all(|it| it.path != old.path))
+    for gone in before
+        .iter()
+        .flat_map(|before| &before.mounts)
+        .filter(|old| mounts.iter().all(|mount| mount.path != old.path))
     {
         app.out.talk(format!("  {} is no longer shared; its files stay on {}", gone.path, gone.share));
     }
@@ -373,8 +375,10 @@ fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
     prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
     let is_about_instances = |topic| matches!(topic, Topic::Shared | Topic::DisposableWarning);
     let (warnings, findings): (Vec<_>, Vec<_>) = (plan.findings.iter())
-        .filter(|it| plan.mode == Mode::Disposable || !is_about_instances(it.topic))
-        .partition(|it| matches!(it.topic, Topic::Warning | Topic::DisposableWarning | Topic::Private));
+        .filter(|finding| plan.mode == Mode::Disposable || !is_about_instances(finding.topic))
+        .partition(|finding| {
+            matches!(finding.topic, Topic::Warning | Topic::DisposableWarning | Topic::Private)
+        });
     findings.iter().for_each(|finding| app.out.talk(format!("  {finding}")));
     plan.changes.iter().for_each(|line| app.out.talk(format!("  {line}")));
     for warning in prepared.warnings.iter().cloned().chain(warnings.iter().map(ToString::to_string)) {
@@ -386,7 +390,8 @@ pub async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> 
     if program.root.is_some()
         && let Ok(city) = app.client().await?.app_settings().await
     {
-        check_runtime(program, &city).map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
+        check_runtime(program, &city)
+            .map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
     }
     Ok(())
 }
@@ -433,5 +438,5 @@ pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     } else if !it.default_route {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }
-    app.out.data(pushed, |it| it.spec.url.iter().map(|url| format!("{url}\n")).collect())
+    app.out.data(pushed, |app| app.spec.url.iter().map(|url| format!("{url}\n")).collect())
 }

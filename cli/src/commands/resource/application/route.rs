@@ -76,11 +76,15 @@ struct Route<'a> {
 async fn list(found: &Application, app: &App) -> Result<()> {
     let all = certificate::of_project(found.project.as_ref(), app).await?;
     let routes = found.spec.routes.iter().map(|route| {
-        let certificate = all.iter().map(|it| &it.spec).find(|it| it.host == certificate::host(route));
+        let certificate = all
+            .iter()
+            .map(|certificate| &certificate.spec)
+            .find(|spec| spec.host == certificate::host(route));
         Route { route, certificate }
     });
-    let row =
-        |it: &Route<'_>| [it.route.into(), it.certificate.map_or("the city's".into(), certificate::summary)];
+    let row = |route: &Route<'_>| {
+        [route.route.into(), route.certificate.map_or("the city's".into(), certificate::summary)]
+    };
     app.out
         .data(&routes.collect::<Vec<_>>(), |routes| table(["ROUTE", "CERTIFICATE"], routes.iter().map(row)))
 }

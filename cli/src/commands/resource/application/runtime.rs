@@ -113,7 +113,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
             let about = v1::PackageUpload { name: name.to_string(), project: app.project(), runtime: true };
             let package = push::upload(archive, &about, app).await?.id;
             let is_old = Recipe::named(name.as_str())
-                .is_some_and(|it| it.is_end_of_life(scp_model::Timestamp(crate::app::now_ms())));
+                .is_some_and(|recipe| recipe.is_end_of_life(scp_model::Timestamp(crate::app::now_ms())));
             change
                 .runtimes
                 .insert(name.to_string(), AppRuntimeAdd { package, end_of_life: *end_of_life || is_old });
@@ -135,30 +135,34 @@ fn show(all: &[AppRuntime]) -> String {
     // Hide a runtime that is listed without a version if that language's default version is listed too,
     // because the rows would be duplicates.
     let has_versions =
-        |it: &AppRuntime| all.iter().any(|other| other.default && other.name.starts_with(&it.name));
-    let row = |it: &AppRuntime| {
-        let source = match (it.added, it.built_at) {
+        |runtime: &AppRuntime| all.iter().any(|other| other.default && other.name.starts_with(&runtime.name));
+    let row = |runtime: &AppRuntime| {
+        let source = match (runtime.added, runtime.built_at) {
             (true, _) => "added".into(),
             (false, Some(at)) => format!("built {at}"),
-            (false, None) if it.building => "being built".into(),
-            (false, None) if it.nodes.is_empty() && it.supported_until.is_some() => {
+            (false, None) if runtime.building => "being built".into(),
+            (false, None) if runtime.nodes.is_empty() && runtime.supported_until.is_some() => {
                 "built at first use".into()
             }
             (false, None) => "the servers' packages".into(),
         };
-        let mut nodes = it.nodes.clone();
+        let mut nodes = runtime.nodes.clone();
         nodes.sort();
-        let warning = match (&it.failure, it.outdated) {
-            _ if it.end_of_life => "end of life: no security updates".into(),
+        let warning = match (&runtime.failure, runtime.outdated) {
+            _ if runtime.end_of_life => "end of life: no security updates".into(),
             (Some(why), _) => format!("its last build failed: {why}"),
-            (None, 1..) => format!("services that run an earlier revision: {}", it.outdated),
+            (None, 1..) => format!("services that run an earlier revision: {}", runtime.outdated),
             (None, 0) => String::new(),
         };
-        let until = it.supported_until.map(|at| at.to_string().chars().take("YYYY-MM-DD".len()).collect());
-        let version = it.version.clone().unwrap_or_default() + if it.default { " (default)" } else { "" };
-        [it.name.clone(), version, source, nodes.join(", "), until.unwrap_or_default(), warning]
+        let until =
+            runtime.supported_until.map(|at| at.to_string().chars().take("YYYY-MM-DD".len()).collect());
+        let version =
+            runtime.version.clone().unwrap_or_default() + if runtime.default { " (default)" } else { "" };
+        [runtime.name.clone(), version, source, nodes.join(", "), until.unwrap_or_default(), warning]
     };
-    let shown = all.iter().filter(|it| it.added || it.supported_until.is_some() || !has_versions(it));
+    let shown = all
+        .iter()
+        .filter(|runtime| runtime.added || runtime.supported_until.is_some() || !has_versions(runtime));
     table(["NAME", "VERSION", "SOURCE", "NODES", "UPDATES UNTIL", "WARNING"], shown.map(row))
 }
 
@@ -169,15 +173,21 @@ async fn update(app: &App) -> Result<()> {
     let failure = wait::until(app, "the update", "scpctl app runtime list; scpctl status", async || {
         let all = client.app_settings().await?.runtimes;
         let named = |is: fn(&AppRuntime) -> bool| {
-            Some(all.iter().filter(|it| is(it)).map(|it| it.name.as_str()).collect::<Vec<_>>().join(", "))
-                .filter(|it| !it.is_empty())
+            Some(
+                all.iter()
+                    .filter(|runtime| is(runtime))
+                    .map(|runtime| runtime.name.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", "),
+            )
+            .filter(|names| !names.is_empty())
         };
-        let building = named(|it| it.building).map(|names| format!("building {names}"));
-        let restarting = named(|it| it.outdated > it.failed_updates)
+        let building = named(|runtime| runtime.building).map(|names| format!("building {names}"));
+        let restarting = named(|runtime| runtime.outdated > runtime.failed_updates)
             .map(|names| format!("restarting services on {names}"));
-        let failure = all.iter().find_map(|it| match (&it.failure, it.failed_updates) {
-            (Some(why), _) => Some(format!("{} was not built: {why}", it.name)),
-            (None, 1..) => Some(format!("not all services run with the new {}", it.name)),
+        let failure = all.iter().find_map(|runtime| match (&runtime.failure, runtime.failed_updates) {
+            (Some(why), _) => Some(format!("{} was not built: {why}", runtime.name)),
+            (None, 1..) => Some(format!("not all services run with the new {}", runtime.name)),
             (None, 0) => None,
         });
         Ok(building.or(restarting).map_or(Ok(failure), Err))
@@ -199,13 +209,14 @@ fn check_engine(name: &Name, archive: &Path) -> Result<()> {
 
 fn is_compressed(file: &Path) -> Result<bool> {
     let mut start = [0; 4];
-    let read = std::fs::File::open(file).and_then(|mut it| it.read_exact(&mut start));
+    let read = std::fs::File::open(file).and_then(|mut file| file.read_exact(&mut start));
     read.map_err(|error| CliError::file(file, &error))?;
     Ok(u32::from_le_bytes(start) == zstd::zstd_safe::MAGICNUMBER)
 }
 
 fn pack_image(image: &Path, output: &Path) -> Result<()> {
-    let package = scp_package::Package::open(image).ok().filter(|it| it.kind() == scp_package::Kind::Oci);
+    let package =
+        scp_package::Package::open(image).ok().filter(|package| package.kind() == scp_package::Kind::Oci);
     let package = package.ok_or_else(|| {
         CliError::usage(format!("{} is not compressed with zstd, and is no image archive", image.display()))
             .remedy("pack the root file system: tar --zstd -cf root.tar.zst -C DIRECTORY .")
@@ -260,18 +271,18 @@ async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
 
 /// Builds into `file`. An existing archive is replaced only if the build succeeds.
 async fn build_archive(name: &Name, options: &BuildOptions, file: &Path, app: &App) -> Result<()> {
-    if !file.symlink_metadata().is_ok_and(|it| it.is_file()) {
+    if !file.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
         return build_root(name, options, file, app).await;
     }
     let part = file.with_extension("part");
     build_root(name, options, &part, app).await?;
-    let synced = std::fs::File::open(&part).and_then(|it| it.sync_all());
+    let synced = std::fs::File::open(&part).and_then(|file| file.sync_all());
     synced.and_then(|()| std::fs::rename(&part, file)).map_err(|error| CliError::file(file, &error))
 }
 
 async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App) -> Result<()> {
     let Some(recipe) = Recipe::named(name.as_str()) else {
-        let names: Vec<String> = RECIPES.iter().map(|it| it.name().to_string()).collect();
+        let names: Vec<String> = RECIPES.iter().map(|recipe| recipe.name().to_string()).collect();
         return Err(CliError::usage(format!("{name} cannot be built; only {} can", names.join(", ")))
             .remedy(format!(
                 "give its image or its root file system: scpctl app runtime add {name} --file root.tar.zst"

@@ -44,7 +44,7 @@ pub fn database(
 ) -> PushDatabase {
     PushDatabase {
         name,
-        engine: engine.map(|it| it.word().into()),
+        engine: engine.map(|engine| engine.word().into()),
         schema: binding.db_name,
         user: binding.db_user,
         any_login: binding.any_login,

@@ -170,31 +170,41 @@ pub(super) async fn changed(change: &AppSettingsChange, app: &App) -> Result<App
     })
 }
 
-fn show(it: &AppSettings) -> String {
+fn show(settings: &AppSettings) -> String {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    let wildcard = it.wildcard.as_ref().map(|it| format!("by {}, until {}", it.issuer, it.expires_at));
-    let names = it.acme_names.iter().map(|(name, project)| format!("{name}={}", project.name));
-    let holder = it.address_on.as_ref().map(|node| format!(" (floating, on {})", node.name));
-    let registries = it.registries.iter().map(|(manager, url)| format!("{manager}={url}"));
-    let runtimes = it.runtimes.iter().filter(|it| !it.nodes.is_empty()).map(|it| it.name.as_str());
+    let wildcard = settings
+        .wildcard
+        .as_ref()
+        .map(|wildcard| format!("by {}, until {}", wildcard.issuer, wildcard.expires_at));
+    let names = settings.acme_names.iter().map(|(name, project)| format!("{name}={}", project.name));
+    let holder = settings.address_on.as_ref().map(|node| format!(" (floating, on {})", node.name));
+    let registries = settings.registries.iter().map(|(manager, url)| format!("{manager}={url}"));
+    let runtimes = settings
+        .runtimes
+        .iter()
+        .filter(|runtime| !runtime.nodes.is_empty())
+        .map(|runtime| runtime.name.as_str());
     fields([
-        ("domain", it.domain.clone()),
+        ("domain", settings.domain.clone()),
         ("certificate", wildcard.unwrap_or_else(|| "by the city's CA".into())),
-        ("router addresses", it.router_addresses.join(", ") + &text(&holder)),
-        ("http port", it.http_port.to_string()),
-        ("https port", it.https_port.to_string()),
-        ("trusted proxies", it.trusted_proxies.join(", ")),
-        ("mail relay", text(&it.mail_relay)),
-        ("mail sender", text(&it.mail_sender)),
-        ("mail From:", if it.mail_rewrite_from { "rewritten" } else { "unchanged" }.into()),
-        ("mail oauth client", text(&it.mail_oauth_client)),
-        ("acme directory", text(&it.acme_directory)),
-        ("acme contact", text(&it.acme_contact)),
-        ("acme eab id", text(&it.acme_eab_id)),
-        ("acme dns server", text(&it.acme_dns_server)),
+        ("router addresses", settings.router_addresses.join(", ") + &text(&holder)),
+        ("http port", settings.http_port.to_string()),
+        ("https port", settings.https_port.to_string()),
+        ("trusted proxies", settings.trusted_proxies.join(", ")),
+        ("mail relay", text(&settings.mail_relay)),
+        ("mail sender", text(&settings.mail_sender)),
+        ("mail From:", if settings.mail_rewrite_from { "rewritten" } else { "unchanged" }.into()),
+        ("mail oauth client", text(&settings.mail_oauth_client)),
+        ("acme directory", text(&settings.acme_directory)),
+        ("acme contact", text(&settings.acme_contact)),
+        ("acme eab id", text(&settings.acme_eab_id)),
+        ("acme dns server", text(&settings.acme_dns_server)),
         ("acme names", names.collect::<Vec<_>>().join("\n")),
-        ("acme wildcard", text(&it.acme_wildcard.as_ref().map(certificate::summary))),
-        ("acme failure", text(&it.acme_wildcard.as_ref().and_then(|it| it.failure.clone()))),
+        ("acme wildcard", text(&settings.acme_wildcard.as_ref().map(certificate::summary))),
+        (
+            "acme failure",
+            text(&settings.acme_wildcard.as_ref().and_then(|wildcard| wildcard.failure.clone())),
+        ),
         ("registries", registries.collect::<Vec<_>>().join("\n")),
         ("runtimes", runtimes.collect::<Vec<_>>().join(", ")),
     ])

@@ -7,9 +7,12 @@ use scp_workflow::wait::rollout::{healthy, instance};
 use super::super::{Shown, name, names, yes_no};
 use crate::output::{mib, table};
 
-fn database(it: &v1::AppDatabase) -> String {
-    let login = if it.any_login { ", any login" } else { "" };
-    format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
+fn database(database: &v1::AppDatabase) -> String {
+    let login = if database.any_login { ", any login" } else { "" };
+    format!(
+        "{} ({}, database {}, user {}{login})",
+        database.database.name, database.engine, database.schema, database.user
+    )
 }
 
 /// Formats the list of an application's variables, without the internal ones that hold its services' command arguments.
@@ -18,28 +21,29 @@ fn variables(all: &[String]) -> String {
     all.iter().map(String::as_str).filter(|it| !it.contains(&marker)).collect::<Vec<_>>().join(", ")
 }
 
-fn service(it: &v1::AppServiceStatus) -> String {
-    let used = it.memory_used_mib.map(|used| format!("{} of ", mib(used))).unwrap_or_default();
-    let mut parts = vec![format!("{}: {}", it.name, it.phase), format!("{used}{}", mib(it.memory_mib))];
-    parts.extend((it.restarts > 0).then(|| format!("restarts: {}", it.restarts)));
-    parts.extend(it.message.iter().chain(&it.image).cloned());
+fn service(service: &v1::AppServiceStatus) -> String {
+    let used = service.memory_used_mib.map(|used| format!("{} of ", mib(used))).unwrap_or_default();
+    let mut parts =
+        vec![format!("{}: {}", service.name, service.phase), format!("{used}{}", mib(service.memory_mib))];
+    parts.extend((service.restarts > 0).then(|| format!("restarts: {}", service.restarts)));
+    parts.extend(service.message.iter().chain(&service.image).cloned());
     parts.join(", ")
 }
 
-fn origin(it: &v1::AppOrigin) -> String {
-    format!("release {} of {}:{}, signed by that city", it.release, it.city, it.name)
+fn origin(origin: &v1::AppOrigin) -> String {
+    format!("release {} of {}:{}, signed by that city", origin.release, origin.city, origin.name)
 }
 
 pub fn releases(all: &[v1::AppRelease]) -> String {
-    let row = |it: &v1::AppRelease| {
-        let package = it.digest.trim_start_matches("sha256:").chars().take(12).collect();
-        let message = it.message.clone().unwrap_or_default();
+    let row = |release: &v1::AppRelease| {
+        let package = release.digest.trim_start_matches("sha256:").chars().take(12).collect();
+        let message = release.message.clone().unwrap_or_default();
         [
-            it.number.to_string(),
-            it.phase.clone(),
-            it.created_at.to_string(),
+            release.number.to_string(),
+            release.phase.clone(),
+            release.created_at.to_string(),
             package,
-            it.changes.join(", "),
+            release.changes.join(", "),
             message,
         ]
     };
@@ -65,8 +69,8 @@ impl Shown for v1::App {
         let [phase, healthy, url] = self.columns();
         let (min, max, program) = (self.min_instances, self.max_instances, &self.program);
         let range = if min == max { String::new() } else { format!(" ({min} to {max}, by load)") };
-        let mount = |it: &v1::AppMount| format!("{} on share {}", it.path, it.share);
-        let job = |(name, it): (&String, &v1::CronJob)| format!("{name}: {} {}", it.schedule, it.command);
+        let mount = |mount: &v1::AppMount| format!("{} on share {}", mount.path, mount.share);
+        let job = |(name, job): (&String, &v1::CronJob)| format!("{name}: {} {}", job.schedule, job.command);
         let mut rows = vec![
             ("phase", phase),
             ("message", self.message.clone().unwrap_or_default()),
@@ -123,10 +127,11 @@ impl Shown for v1::App {
     }
 
     fn left_behind(&self) -> Option<String> {
-        let databases = self.databases.iter().map(|it| format!("scpctl db delete {}", it.database.name));
-        let shares = self.mounts.iter().map(|it| &it.share).chain(&self.persistent_share);
+        let databases =
+            self.databases.iter().map(|database| format!("scpctl db delete {}", database.database.name));
+        let shares = self.mounts.iter().map(|mount| &mount.share).chain(&self.persistent_share);
         let mut commands: Vec<String> =
-            databases.chain(shares.map(|it| format!("scpctl share delete {it}"))).collect();
+            databases.chain(shares.map(|share| format!("scpctl share delete {share}"))).collect();
         commands.sort();
         commands.dedup();
         (!commands.is_empty())

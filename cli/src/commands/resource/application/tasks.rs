@@ -114,9 +114,16 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 fn rows(tasks: &[AppTask]) -> String {
-    let row = |it: &AppTask| {
-        let (cron, why) = (it.cron.clone().unwrap_or_default(), it.message.clone().unwrap_or_default());
-        [it.number.to_string(), it.phase.clone(), it.created_at.to_string(), cron, it.command.clone(), why]
+    let row = |task: &AppTask| {
+        let (cron, why) = (task.cron.clone().unwrap_or_default(), task.message.clone().unwrap_or_default());
+        [
+            task.number.to_string(),
+            task.phase.clone(),
+            task.created_at.to_string(),
+            cron,
+            task.command.clone(),
+            why,
+        ]
     };
     table(["TASK", "PHASE", "CREATED", "CRON", "COMMAND", "MESSAGE"], tasks.iter().map(row))
 }
@@ -137,7 +144,7 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
     };
     let row = |(name, job): (&String, &CronJob)| {
         let last = found.spec.tasks.iter().rfind(|task| task.cron.as_ref() == Some(name));
-        let last = last.map(|it| format!("{} {}", it.created_at, it.phase)).unwrap_or_default();
+        let last = last.map(|task| format!("{} {}", task.created_at, task.phase)).unwrap_or_default();
         let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
         [name.clone(), fields.to_owned(), zone.unwrap_or("UTC").to_owned(), last, job.command.clone()]
     };

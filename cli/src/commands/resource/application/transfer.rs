@@ -150,12 +150,12 @@ pub async fn save_to<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
 
 /// Returns the number of the application's live release. Fails unless that is also the release that its
 /// current settings describe.
-pub fn settled_release(it: &Application) -> Result<u64> {
+pub fn settled_release(application: &Application) -> Result<u64> {
     let refused = |what: &str| {
-        CliError::new(Exit::Refused, "no_live_release", format!("{} {what}", it.name))
-            .remedy(format!("scpctl app releases {}", it.name))
+        CliError::new(Exit::Refused, "no_live_release", format!("{} {what}", application.name))
+            .remedy(format!("scpctl app releases {}", application.name))
     };
-    match (it.spec.release, it.spec.next_release) {
+    match (application.spec.release, application.spec.next_release) {
         (_, Some(next)) => Err(refused(&format!("is still rolling out release {next}"))),
         (None, None) => Err(refused("has no live release")),
         (Some(live), None) => Ok(live),
@@ -166,7 +166,7 @@ pub async fn download(args: &Download, app: &App) -> Result<()> {
     let source = find(&args.name, app).await?;
     let release = args.release.or(source.spec.release).map_or_else(|| settled_release(&source), Ok)?;
     let path = args.file.clone().unwrap_or_else(|| format!("{}-{release}.tar.zst", source.name).into());
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let file = NamedTempFile::new_in(folder).map_err(|error| CliError::file(folder, &error))?;
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let file = save(app.client().await?.app_package(&source.id, &query), file).await?;
@@ -181,7 +181,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let release = settled_release(&source)?;
     app.client().await?.get_project(&args.to).await?;
     let name = args.target.new_name.as_ref().map_or_else(|| source.name.clone(), ToString::to_string);
-    if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|it| it.id == source.id) {
+    if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|app| app.id == source.id) {
         return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(
             format!(
                 "name the project that it comes from: scpctl --project PROJECT app promote {name} --to {}",
@@ -196,11 +196,11 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     for path in &it.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
     }
-    let database = |it: v1::AppDatabase| v1::CatalogDatabase {
-        engine: it.engine,
-        schema: it.schema,
-        any_login: it.any_login,
-        scheme: it.scheme,
+    let database = |database: v1::AppDatabase| v1::CatalogDatabase {
+        engine: database.engine,
+        schema: database.schema,
+        any_login: database.any_login,
+        scheme: database.scheme,
     };
     let stated = it.databases.iter().filter(|bound| bound.any_login_stated);
     let blueprint = Blueprint {
@@ -221,7 +221,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         cron: it.cron,
         memory_mib: it.memory_mib,
         vcpus: it.vcpus,
-        origin: it.origin.map(|it| v1::AppOriginSet { city: it.city, document: it.document }),
+        origin: it.origin.map(|origin| v1::AppOriginSet { city: origin.city, document: origin.document }),
     };
     args.target.deploy(blueprint, Some(args.to.clone()), app).await
 }
@@ -241,21 +241,22 @@ impl Target {
             || self.import.is_some()
             || self.db_user.is_some()
             || !self.database.db_setting.is_empty();
-        let is_needed = |engine: Engine| needed.iter().any(|it| it.engine == engine.word());
+        let is_needed = |engine: Engine| needed.iter().any(|database| database.engine == engine.word());
         if has_flags && needed.is_empty() || stated.engine.is_some_and(|engine| !is_needed(engine)) {
-            let engines: Vec<&str> = needed.iter().map(|it| it.engine.as_str()).collect();
+            let engines: Vec<&str> = needed.iter().map(|database| database.engine.as_str()).collect();
             let needs = if engines.is_empty() { "no database".into() } else { engines.join(" and ") };
             return Err(CliError::usage(format!("the release uses {needs}"))
                 .remedy("leave --db out; scpctl app bind adds another database afterwards"));
         }
-        let flagged = stated.engine.map(Engine::word).or(needed.first().map(|it| it.engine.as_str()));
+        let flagged =
+            stated.engine.map(Engine::word).or(needed.first().map(|database| database.engine.as_str()));
         let mut wanted = Vec::new();
-        for (at, it) in needed.iter().enumerate() {
-            let engine = Engine::ALL.into_iter().find(|engine| engine.word() == it.engine);
+        for (at, needed) in needed.iter().enumerate() {
+            let engine = Engine::ALL.into_iter().find(|engine| engine.word() == needed.engine);
             let engine =
-                engine.ok_or_else(|| CliError::failed(format!("there is no engine {}", it.engine)))?;
+                engine.ok_or_else(|| CliError::failed(format!("there is no engine {}", needed.engine)))?;
             let is_flagged = has_flags && flagged == Some(engine.word());
-            let is_bound = owner.bound.iter().any(|bound| bound.engine == it.engine);
+            let is_bound = owner.bound.iter().any(|bound| bound.engine == needed.engine);
             if is_bound && !is_flagged {
                 continue;
             }
@@ -263,20 +264,20 @@ impl Target {
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
             // Use the source's logical database name only when creating a database. An existing database may
             // hold its data under another name.
-            let db_name = (named.is_none() && !is_bound).then(|| it.schema.clone());
+            let db_name = (named.is_none() && !is_bound).then(|| needed.schema.clone());
             let database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
                 Some(engine).filter(|_| named.is_none()),
                 BindOptions {
                     db_name,
                     db_user: self.db_user.clone().filter(|_| is_flagged),
-                    any_login: Some(it.any_login),
-                    scheme: it.scheme.clone(),
+                    any_login: Some(needed.any_login),
+                    scheme: needed.scheme.clone(),
                 },
                 DatabaseOptions { db_setting, ..self.database },
             );
-            let until_logins_found = it.any_login
-                && !blueprint.stated_any_logins.contains(&it.engine)
+            let until_logins_found = needed.any_login
+                && !blueprint.stated_any_logins.contains(&needed.engine)
                 && app.client().await?.app_settings().await?.checks_logins;
             wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), until_logins_found, ..database });
         }
@@ -290,7 +291,7 @@ impl Target {
         push::require_runtime(&blueprint.program, app).await?;
         let name = blueprint.name.clone();
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
-        let before = existing.as_ref().map(|it| &it.spec);
+        let before = existing.as_ref().map(|app| &app.spec);
         let mut owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
         let databases = self.databases(&blueprint, &owner, dump, app).await?;
         let wants_persistence = blueprint.is_persistent && before.is_none();
@@ -302,7 +303,8 @@ impl Target {
         owner.city = check_capacity(&owner, &databases, demand, app).await?;
         let persistent_share = (wants_persistence && owner.city.persistent).then(|| owner.own_share());
         let is_set = |name: &String| {
-            self.env.iter().any(|(given, _)| given == name) || before.is_some_and(|it| it.env.contains(name))
+            self.env.iter().any(|(given, _)| given == name)
+                || before.is_some_and(|before| before.env.contains(name))
         };
         for unset in blueprint.variables.iter().filter(|name| !is_set(name)) {
             app.out.talk(format!(
@@ -312,18 +314,19 @@ impl Target {
         let package = blueprint.package.path();
         let size_bytes = package.metadata().map_err(|error| CliError::file(package, &error))?.len();
         let mounts = mounts(&owner, blueprint.shared, before);
-        let shares = mounts.iter().map(|it| it.share.clone()).chain(persistent_share.clone()).collect();
+        let shares = mounts.iter().map(|mount| mount.share.clone()).chain(persistent_share.clone()).collect();
         // Estimate the unpacked size: a package compresses to about a quarter.
         let needed = || persistent_share_mib(&blueprint.program, 4 * size_bytes, 0);
         let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
         let mut cron = blueprint.cron;
-        cron.retain(|job, _| before.is_none_or(|it| !it.cron.contains_key(job)));
+        cron.retain(|job, _| before.is_none_or(|before| !before.cron.contains_key(job)));
         let change = AppChange {
             origin: blueprint.origin,
             program: Some(blueprint.program),
             runtime_version: blueprint.runtime_version,
-            packages: Some(blueprint.packages)
-                .filter(|it| !it.is_empty() || before.is_some_and(|it| !it.packages.is_empty())),
+            packages: Some(blueprint.packages).filter(|packages| {
+                !packages.is_empty() || before.is_some_and(|before| !before.packages.is_empty())
+            }),
             serving: blueprint.serving,
             env: self.env.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
             memory_mib: before.is_none().then_some(blueprint.memory_mib),
@@ -346,8 +349,8 @@ impl Target {
 
 /// Returns the application's existing mounts, plus mounts for the release's shared directories in `paths`.
 fn mounts(owner: &Owner<'_>, mut paths: Vec<String>, before: Option<&v1::App>) -> Vec<v1::AppMount> {
-    let mounted = before.map_or(&[][..], |it| &it.mounts);
-    paths.extend(mounted.iter().map(|it| it.path.clone()));
+    let mounted = before.map_or(&[][..], |before| &before.mounts);
+    paths.extend(mounted.iter().map(|mount| mount.path.clone()));
     paths.sort();
     paths.dedup();
     let shared: Vec<_> = paths.into_iter().map(|path| SharedDirectory { path, share: None }).collect();

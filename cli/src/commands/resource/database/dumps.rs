@@ -77,7 +77,9 @@ async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<
         .or_else(|| Some(std::env::home_dir()?.join(".pgpass")));
     let password = match std::env::var(if is_postgres { "PGPASSWORD" } else { "MYSQL_PWD" }) {
         Ok(password) => Some(password),
-        Err(_) if is_postgres && file.is_some_and(|it| it.exists()) || File::open("/dev/tty").is_err() => {
+        Err(_)
+            if is_postgres && file.is_some_and(|file| file.exists()) || File::open("/dev/tty").is_err() =>
+        {
             None
         }
         Err(_) => Some(terminal::password(&format!("Password of {}", login.user), None, app.out)?),

@@ -50,13 +50,13 @@ pub(super) async fn run(command: &Command, app: &App) -> Result<()> {
 async fn show_settings(name: &str, app: &App) -> Result<()> {
     let database = find(name, app).await?.spec;
     app.out.data(&database.all_settings(), |all| {
-        let row = |it: &DatabaseSetting| {
-            let value = match it.value.as_deref() {
-                None => format!("default: {}", it.default),
+        let row = |setting: &DatabaseSetting| {
+            let value = match setting.value.as_deref() {
+                None => format!("default: {}", setting.default),
                 Some("") => "(empty)".into(),
                 Some(value) => value.into(),
             };
-            [it.name.clone(), value, yes_no(it.needs_restart), it.valid.clone()]
+            [setting.name.clone(), value, yes_no(setting.needs_restart), setting.valid.clone()]
         };
         table(["SETTING", "VALUE", "RESTARTS", "VALID"], all.iter().map(row))
     })

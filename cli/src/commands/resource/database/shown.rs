@@ -16,18 +16,18 @@ use crate::{
     output::{mib, table},
 };
 
-fn member(primary: Option<&str>, it: &DatabaseMember) -> String {
-    let role = if primary == Some(it.node.id.as_str()) { "primary" } else { "replica" };
-    let behind = format!("{} s behind", it.lag_s);
-    let state = match (it.up, it.confirmed, it.phase.as_str()) {
+fn member(primary: Option<&str>, member: &DatabaseMember) -> String {
+    let role = if primary == Some(member.node.id.as_str()) { "primary" } else { "replica" };
+    let behind = format!("{} s behind", member.lag_s);
+    let state = match (member.up, member.confirmed, member.phase.as_str()) {
         (false, ..) => "its server is down",
-        (true, _, "following") if it.lag_s > 0 => &behind,
+        (true, _, "following") if member.lag_s > 0 => &behind,
         (true, true, "following") => "has everything",
         (true, _, phase) => phase,
     };
-    let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    let restart = if it.up && it.needs_restart { ", waits for its turn to restart" } else { "" };
-    format!("{} ({role}, {state}{restart}{message})", it.node.name)
+    let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    let restart = if member.up && member.needs_restart { ", waits for its turn to restart" } else { "" };
+    format!("{} ({role}, {state}{restart}{message})", member.node.name)
 }
 
 fn backups(backup: &DatabaseBackup) -> String {
@@ -49,19 +49,21 @@ impl Shown for Database {
     const LOSS: Option<&str> = Some("all that is in it");
 
     fn columns(&self) -> [String; 3] {
-        let well =
-            self.members.iter().filter(|it| it.up && ["serving", "following"].contains(&it.phase.as_str()));
+        let well = self
+            .members
+            .iter()
+            .filter(|member| member.up && ["serving", "following"].contains(&member.phase.as_str()));
         [
             self.engine.clone(),
             format!("{} of {}", well.count(), self.wanted_members),
-            self.primary.as_ref().map_or_else(|| "(is being chosen)".into(), |it| it.name.clone()),
+            self.primary.as_ref().map_or_else(|| "(is being chosen)".into(), |primary| primary.name.clone()),
         ]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let primary = self.primary.as_ref().map(|it| it.id.as_str());
-        let members = self.members.iter().map(|it| member(primary, it));
-        let is_primary = |it: &&DatabaseMember| it.up && primary == Some(it.node.id.as_str());
+        let primary = self.primary.as_ref().map(|primary| primary.id.as_str());
+        let members = self.members.iter().map(|listed| member(primary, listed));
+        let is_primary = |member: &&DatabaseMember| member.up && primary == Some(member.node.id.as_str());
         let aside = self.backup.as_ref().map(|backup| backup.aside.as_slice()).unwrap_or_default();
         let name = self.dns_name.split('.').next().unwrap_or_default();
         vec![
@@ -174,9 +176,11 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
         WithVerdict { shown: Busy { database, activity: activity.unwrap_or_default() }, verdict: verdict? };
     app.out.data(&found, |found| {
         let busy = &found.shown;
-        let member =
-            |it: &DatabaseActivity| busy.database.spec.members.iter().find(|member| member.node == it.node);
-        let rows = busy.activity.iter().map(|it| row(it, member(it).filter(|member| member.up)));
+        let member = |activity: &DatabaseActivity| {
+            busy.database.spec.members.iter().find(|member| member.node == activity.node)
+        };
+        let rows =
+            busy.activity.iter().map(|activity| row(activity, member(activity).filter(|member| member.up)));
         let columns = ["SERVER", "CONNECTIONS", "BEHIND", "DISK", "WAITING COMMITS", "OOM KILLS"];
         format!("{}\n{}{}", show(&busy.database), table(columns, rows), found.lines())
     })
@@ -185,14 +189,14 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
 fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String; 6] {
     let node = activity.node.name.clone();
     let [waiting, kills] = member
-        .map(|it| [it.waiting_commits, it.oom_kills].map(|count| count.to_string()))
+        .map(|member| [member.waiting_commits, member.oom_kills].map(|count| count.to_string()))
         .unwrap_or_default();
     if let Some(message) = &activity.message {
         return [node, message.clone(), String::new(), String::new(), waiting, kills];
     }
     // Show the larger of the engine's lag and the lag recorded in the city's state. The engine's figure omits
     // the time for which a replica is disconnected.
-    let lag_ms = member.map(|it| it.lag_s * 1000).filter(|ms| *ms > 0);
+    let lag_ms = member.map(|member| member.lag_s * 1000).filter(|ms| *ms > 0);
     let behind = activity.behind_ms.max(lag_ms).map(|ms| format!("{:.1} s", ms as f64 / 1000.0));
     [
         node,

@@ -39,7 +39,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
     let name = &database.name;
     if args.cancel {
-        let (project, phase) = (database.project.map(|it| it.id), Some("running".into()));
+        let (project, phase) = (database.project.map(|project| project.id), Some("running".into()));
         let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
         let running = client
             .list_operations(query)

@@ -96,8 +96,8 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     let database = client.change_resource::<Database>(name, app.within(name).as_deref(), &order).await?;
     let told = Created { url: url(&database, user, &password), password, database };
     // Print the password before any waiting, which may fail.
-    app.out.data(&told, |it| {
-        fields([("user", user.clone()), ("url", it.url.clone()), ("password", it.password.clone())])
+    app.out.data(&told, |told| {
+        fields([("user", user.clone()), ("url", told.url.clone()), ("password", told.password.clone())])
     })?;
     app.out.talk("The password is shown this once.");
     if order.rotate.is_some() {

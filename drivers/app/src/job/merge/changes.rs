@@ -103,12 +103,12 @@ fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result
     for name in names(dir)?.into_iter().filter(|name| name != PYTHON_CACHE && is_new(&shown.join(name))) {
         changes.push(describe(&dir.join(&name), &shown.join(name), ChangeKind::Added)?);
     }
-    changes.retain(|it| it.files > 0);
+    changes.retain(|change| change.files > 0);
     if changes.len() <= ADDED_LINES_MAX {
         return Ok(changes);
     }
     let (files, size_bytes) =
-        changes.iter().fold((0, 0), |sum, it| (sum.0 + it.files, sum.1 + it.size_bytes));
+        changes.iter().fold((0, 0), |sum, change| (sum.0 + change.files, sum.1 + change.size_bytes));
     let path = shown.join("*").to_string_lossy().into_owned();
     Ok(vec![FileChange { path, change: ChangeKind::Added, files, size_bytes }])
 }
@@ -122,7 +122,7 @@ fn names(dir: &Path) -> io::Result<Vec<std::ffi::OsString>> {
 }
 
 fn describe(file: &Path, shown: &Path, change: ChangeKind) -> io::Result<FileChange> {
-    let slash = if fs::symlink_metadata(file).is_ok_and(|it| it.is_dir()) { "/" } else { "" };
+    let slash = if fs::symlink_metadata(file).is_ok_and(|metadata| metadata.is_dir()) { "/" } else { "" };
     let (mut files, mut size_bytes, mut pending) = (0, 0, vec![file.to_owned()]);
     while let Some(path) = pending.pop() {
         match fs::symlink_metadata(&path) {

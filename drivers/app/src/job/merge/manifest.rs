@@ -34,7 +34,7 @@ impl From<StoredPath> for String {
 
 impl From<String> for StoredPath {
     fn from(text: String) -> Self {
-        Self(OsString::from_vec(text.chars().map(|it| it as u8).collect()).into())
+        Self(OsString::from_vec(text.chars().map(|c| c as u8).collect()).into())
     }
 }
 
@@ -141,7 +141,7 @@ impl Manifest {
 
     /// Whether `found` is a version that the platform may have written at `path`.
     pub(super) fn knows(&self, path: &StoredPath, found: &Entry) -> bool {
-        self.versions_of(path).iter().any(|it| it.has_content_of(found))
+        self.versions_of(path).iter().any(|version| version.has_content_of(found))
     }
 
     /// Starts a merge. From now on each path may have the old or the new version.

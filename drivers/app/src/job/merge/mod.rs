@@ -160,7 +160,8 @@ struct Ready {
 
 impl Merge<'_> {
     fn is_merged(&self) -> bool {
-        read_json::<String>(&self.tree.join(MERGED)).is_ok_and(|it| it.as_ref() == Some(&self.release.code))
+        read_json::<String>(&self.tree.join(MERGED))
+            .is_ok_and(|merged| merged.as_ref() == Some(&self.release.code))
     }
 
     fn stage(&self) -> io::Result<Report> {
@@ -238,9 +239,10 @@ impl Merge<'_> {
         // Use `create_dir_all`: during a failover of the share, `create_dir` can report that the directory it
         // has just created already exists.
         fs::create_dir_all(&staging)?;
-        let needs_copy = |it: &&Step| matches!(it.action, Action::Replace | Action::Displace | Action::Keep);
+        let needs_copy =
+            |step: &&Step| matches!(step.action, Action::Replace | Action::Displace | Action::Keep);
         let needed: std::collections::BTreeSet<&StoredPath> =
-            steps.iter().filter(needs_copy).map(|it| &it.path).collect();
+            steps.iter().filter(needs_copy).map(|step| &step.path).collect();
         let mut copies = BTreeMap::new();
         for (index, (path, entry)) in files.iter().enumerate() {
             if *entry == Entry::Directory || !needed.contains(path) {
@@ -267,7 +269,9 @@ impl Merge<'_> {
         let from = self.package.join(&path.0);
         fs::copy(&from, to)?;
         // The modification time must change, or browsers and compilers would keep using their cached version.
-        let old = fs::symlink_metadata(self.tree.join(APP).join(&path.0)).and_then(|it| it.modified()).ok();
+        let old = fs::symlink_metadata(self.tree.join(APP).join(&path.0))
+            .and_then(|metadata| metadata.modified())
+            .ok();
         let new = fs::metadata(from)?.modified()?;
         File::open(to)?.set_modified(if old >= Some(new) { SystemTime::now() } else { new })
     }
@@ -276,7 +280,7 @@ impl Merge<'_> {
     fn record_start(&self, ready: &mut Ready) -> io::Result<Vec<String>> {
         let mut notes = vec![format!("merging the package: {} paths change", ready.steps.len())];
         ready.manifest.start_merge(&self.release.code, &ready.files);
-        for step in ready.steps.iter().filter(|it| it.is_conflict()) {
+        for step in ready.steps.iter().filter(|step| step.is_conflict()) {
             let (path, saved) = (step.path.0.display(), self.saved(&step.path));
             let at = Path::new(HOME_DIR).join(&saved);
             let (original, note) = match step.action {
@@ -302,7 +306,7 @@ impl Merge<'_> {
     fn apply(&self, ready: &Ready, count: usize) -> io::Result<()> {
         let steps = &ready.steps[..count];
         steps.iter().try_for_each(|step| self.execute(ready, step).context(step.path.0.display()))?;
-        for step in steps.iter().rev().filter(|it| it.action == Action::RemoveIfEmpty) {
+        for step in steps.iter().rev().filter(|step| step.action == Action::RemoveIfEmpty) {
             let dir = self.tree.join(APP).join(&step.path.0);
             remove_any(&dir.join(PYTHON_CACHE))?;
             match fs::remove_dir(&dir) {
@@ -362,12 +366,13 @@ fn move_with_journals(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn refusal(steps: &[Step]) -> Report {
-    let conflicts: Vec<&Step> = steps.iter().filter(|it| it.is_conflict()).collect();
-    let note = |it: &&Step| {
-        let verb = if it.found == Entry::Absent { "deleted" } else { "written" };
-        format!("conflict: the package changes {}, which the application has {verb}", it.path.0.display())
+    let conflicts: Vec<&Step> = steps.iter().filter(|step| step.is_conflict()).collect();
+    let note = |step: &&Step| {
+        let verb = if step.found == Entry::Absent { "deleted" } else { "written" };
+        format!("conflict: the package changes {}, which the application has {verb}", step.path.0.display())
     };
-    let named = conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|it| it.path.0.display().to_string());
+    let named =
+        conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|conflict| conflict.path.0.display().to_string());
     let more = conflicts.len().checked_sub(CONFLICTS_NAMED_MAX).filter(|more| *more > 0);
     let named: Vec<String> = named.chain(more.map(|more| format!("{more} more"))).collect();
     let refusal = format!(

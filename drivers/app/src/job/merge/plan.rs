@@ -107,7 +107,10 @@ impl Planner<'_> {
                         && !is_cache(&path.0)
                     {
                         adopted.extend(
-                            self.manifest.versions_of(path).first().map(|it| (path.clone(), it.clone())),
+                            self.manifest
+                                .versions_of(path)
+                                .first()
+                                .map(|version| (path.clone(), version.clone())),
                         );
                     }
                     below = match (action, &found) {

@@ -168,7 +168,8 @@ impl Group<'_> {
         let mut spec = self.instance.spec.clone();
         let order = &mut spec.order;
         (order.service, order.label, order.merge) = (Some(name.clone()), log_source(name.as_str()), None);
-        order.memory_mib = order.own_service().and_then(|it| it.memory_mib).unwrap_or(order.memory_mib);
+        order.memory_mib =
+            order.own_service().and_then(|service| service.memory_mib).unwrap_or(order.memory_mib);
         spec
     }
 
@@ -245,7 +246,7 @@ async fn until_silent(heartbeat: &Path) {
     let (mut last, mut silent_s) = (None, 0);
     while silent_s < SILENT_S_MAX {
         next_second().await;
-        let current = fs::metadata(heartbeat).and_then(|it| it.modified()).ok();
+        let current = fs::metadata(heartbeat).and_then(|metadata| metadata.modified()).ok();
         silent_s = if current == last { silent_s + 1 } else { 0 };
         last = current;
     }

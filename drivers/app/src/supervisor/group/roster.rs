@@ -99,7 +99,8 @@ impl Roster {
     pub(super) fn new(program: &Program, now: Instant) -> Self {
         let mut members = BTreeMap::new();
         for (name, service) in program.all_services() {
-            let awaits = |it: &Service| it.depends_on.get(&name) == Some(&StartCondition::Completed);
+            let awaits =
+                |service: &Service| service.depends_on.get(&name) == Some(&StartCondition::Completed);
             let member = Member {
                 service,
                 is_one_shot: program.services.values().any(awaits),
@@ -126,7 +127,7 @@ impl Roster {
     }
 
     pub(super) fn is_changing(&self) -> bool {
-        self.members.values().any(|it| matches!(it.phase, Phase::Starting | Phase::Restarting))
+        self.members.values().any(|member| matches!(member.phase, Phase::Starting | Phase::Restarting))
     }
 
     /// A dependency that delays a service's first start.
@@ -205,8 +206,8 @@ impl Roster {
     /// its last requests need the other services. Those stop after their dependants.
     pub(super) fn may_stop(&self, name: &Name) -> bool {
         let is_routed = |name: &Name| self.routed.as_ref() == Some(name);
-        let is_needed = self.members.iter().any(|(other, it)| {
-            matches!(it.phase, Phase::Starting | Phase::Running | Phase::Unhealthy)
+        let is_needed = self.members.iter().any(|(other, member)| {
+            matches!(member.phase, Phase::Starting | Phase::Running | Phase::Unhealthy)
                 && (is_routed(other) || self.depends_on(other, name))
         });
         is_routed(name) || !is_needed
@@ -216,8 +217,9 @@ impl Roster {
     fn depends_on(&self, service: &Name, name: &Name) -> bool {
         let (mut reached, mut pending) = (BTreeSet::new(), vec![service]);
         while let Some(next) = pending.pop() {
-            let direct = self.members.get(next).into_iter().flat_map(|it| it.service.depends_on.keys());
-            pending.extend(direct.filter(|it| reached.insert(*it)));
+            let direct =
+                self.members.get(next).into_iter().flat_map(|member| member.service.depends_on.keys());
+            pending.extend(direct.filter(|dependency| reached.insert(*dependency)));
         }
         service != name && reached.contains(name)
     }
@@ -225,7 +227,7 @@ impl Roster {
     fn trouble(&self, counts: fn(&Member) -> bool) -> Option<String> {
         let mut names = self.routed.iter().chain(self.members.keys());
         names.find_map(|name| {
-            let trouble = self.members.get(name).filter(|it| counts(it))?.trouble()?;
+            let trouble = self.members.get(name).filter(|member| counts(member))?.trouble()?;
             Some(format!("service {name} {trouble}"))
         })
     }
@@ -235,11 +237,11 @@ impl Roster {
         let unready = unready.map(|it| format!("service {} is not ready yet", it.0));
         if unready.is_none() && !self.has_started {
             self.has_started = true;
-            self.members.values_mut().for_each(|it| it.crashes = 0);
+            self.members.values_mut().for_each(|member| member.crashes = 0);
         }
         if !self.has_started && !self.is_live {
-            let fatal = self.trouble(|it| {
-                matches!(it.phase, Phase::Failed | Phase::Unhealthy) || it.crashes >= CRASHES_MAX
+            let fatal = self.trouble(|member| {
+                matches!(member.phase, Phase::Failed | Phase::Unhealthy) || member.crashes >= CRASHES_MAX
             });
             return fatal.map_or(InstanceRun::Starting, failed);
         }
@@ -260,11 +262,11 @@ impl Roster {
     }
 
     pub(super) fn facts(&self) -> Vec<ServiceFact> {
-        let all = self.members.iter().map(|(name, it)| ServiceFact {
+        let all = self.members.iter().map(|(name, member)| ServiceFact {
             name: name.clone(),
-            phase: it.phase,
-            message: it.trouble().or_else(|| Some(format!("waits for {}", self.awaited(it)?))),
-            restarts: it.restarts,
+            phase: member.phase,
+            message: member.trouble().or_else(|| Some(format!("waits for {}", self.awaited(member)?))),
+            restarts: member.restarts,
             image: None,
             memory_used_mib: None,
         });

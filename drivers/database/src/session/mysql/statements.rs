@@ -77,7 +77,10 @@ impl Statements {
     }
 
     pub(super) fn can_move(&self) -> bool {
-        !self.by_id.values().any(|it| it.is_open || it.is_pinned || it.prepared.text.0.is_none())
+        !self
+            .by_id
+            .values()
+            .any(|statement| statement.is_open || statement.is_pinned || statement.prepared.text.0.is_none())
     }
 
     /// Translates a client's command for the engine. Returns the statement's text if the command executes it.
@@ -92,7 +95,8 @@ impl Statements {
         }
         let statement = self.by_id.get_mut(&id);
         // Map an unknown id to 0: the engine has no statement 0, and reports the error itself.
-        body[..4].copy_from_slice(&statement.as_ref().map_or(0, |it| it.prepared.id).to_le_bytes());
+        body[..4]
+            .copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.prepared.id).to_le_bytes());
         let Some(statement) = statement else { return Ok(None) };
         let text = runs.then(|| statement.prepared.text.clone());
         match command {

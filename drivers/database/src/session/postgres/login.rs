@@ -58,7 +58,7 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let offered_user = String::from_utf8_lossy(&offered_user).into_owned();
 
     let mut gate = Gate::of(route);
-    let digest = certificate.as_ref().map(|it| &it.digest[..]);
+    let digest = certificate.as_ref().map(|certificate| &certificate.digest[..]);
     let identity = identify(&mut ends.client, route, gate.as_mut(), &offered_user, digest).await?;
     let Some(Identity { user, proven, unverified }) = identity else {
         return Err(refuse_login(ends, route, &offered_user));
@@ -150,7 +150,8 @@ fn refuse(ends: &mut Ends, code: &[u8], why: &str) -> io::Error {
 
 fn verifiers(route: &Route, user: &str) -> Vec<Verifier> {
     static SECRET: LazyLock<String> = LazyLock::new(scram::nonce);
-    let mut known: Vec<_> = route.verifiers(user).iter().filter_map(|it| Verifier::parse(it)).collect();
+    let mut known: Vec<_> =
+        route.verifiers(user).iter().filter_map(|verifier| Verifier::parse(verifier)).collect();
     known.push(Verifier::of_nobody(format!("{} {} {user}", *SECRET, route.database).as_bytes()));
     known
 }

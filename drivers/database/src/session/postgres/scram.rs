@@ -56,7 +56,7 @@ pub(super) fn nonce() -> String {
 }
 
 fn attribute<'a>(message: &'a str, name: &str) -> Option<&'a str> {
-    message.split(',').find_map(|it| it.strip_prefix(name))
+    message.split(',').find_map(|part| part.strip_prefix(name))
 }
 
 /// The server's side, after the client's first message.

@@ -84,7 +84,7 @@ impl ReadAhead {
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         Poll::Ready(match ready!(self.pieces.poll_recv(cx)) {
-            Some(piece) => piece.map(|it| Ok(it.frame)),
+            Some(piece) => piece.map(|piece| Ok(piece.frame)),
             None => Some(Err(io::Error::other("the backend's response is truncated"))),
         })
     }

@@ -66,7 +66,8 @@ async fn route(
     let Some(authority) = headers::authority(&head) else { return pages::error(Failure::BadHost, "") };
     let Some(host) = Host::parse(&authority) else { return pages::error(Failure::BadHost, "") };
     let table = client.server.table();
-    if let Some(answer) = head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it))
+    if let Some(answer) =
+        head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| table.challenges.get(token))
     {
         return pages::challenge(answer);
     }
@@ -77,7 +78,7 @@ async fn route(
     let https_port = table.https_port;
     drop(table);
     let project = route.as_ref().and_then(|route| route.pool.as_ref()?.project);
-    let needs_https = route.as_ref().map_or(is_login, |it| !it.allows_http);
+    let needs_https = route.as_ref().map_or(is_login, |route| !route.allows_http);
     *record = route.map(|route| Record::new(client.clone(), visitor.text.clone(), route, &head));
     if let Some(record) = record.as_ref()
         && !permit.charge(project)

@@ -98,10 +98,11 @@ impl<'a> Forward<'a> {
             let route = table.route(self.host, self.head.uri.path());
             // Do not retry on a route with another access rule, because the request was authorized only under
             // its first route.
-            let route = route.filter(|it| {
-                it.access == record.route.access && (it.access.is_none() || it.owner == record.route.owner)
+            let route = route.filter(|route| {
+                route.access == record.route.access
+                    && (route.access.is_none() || route.owner == record.route.owner)
             });
-            let Some(pool) = route.and_then(|it| it.pool.clone()) else {
+            let Some(pool) = route.and_then(|route| route.pool.clone()) else {
                 break;
             };
             drop(table);

@@ -40,9 +40,10 @@ impl<'a> Host<'a> {
             Some((name, port)) if !text.ends_with(']') => (name, Some(port)),
             _ => (text, None),
         };
-        let is_port = |port: &str| port.bytes().all(|it| it.is_ascii_digit()) && port.parse::<u16>().is_ok();
+        let is_port =
+            |port: &str| port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok();
         let name = name.strip_suffix('.').unwrap_or(name);
-        let has_capitals = name.bytes().any(|it| it.is_ascii_uppercase());
+        let has_capitals = name.bytes().any(|byte| byte.is_ascii_uppercase());
         let name = if has_capitals { name.to_ascii_lowercase().into() } else { Cow::Borrowed(name) };
         (!name.is_empty() && port.is_none_or(is_port)).then_some(Self { name, port })
     }
@@ -52,13 +53,18 @@ pub(super) fn tokens<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
-    headers.get_all(name).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(',')).map(str::trim)
+    headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
 }
 
 /// Whether the request is a WebSocket upgrade. Other upgrades are ignored, because after one to `h2c` a
 /// client could send the backend any `X-Forwarded-For`.
 pub(super) fn wants_websocket(head: &Parts) -> bool {
-    let has = |name, token| tokens(&head.headers, &name).any(|it| it.eq_ignore_ascii_case(token));
+    let has = |name, token| tokens(&head.headers, &name).any(|listed| listed.eq_ignore_ascii_case(token));
     head.version == Version::HTTP_11
         && has(header::UPGRADE, "websocket")
         && has(header::CONNECTION, "upgrade")
@@ -96,7 +102,7 @@ pub(super) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool
         is_hop_by_hop(name)
             || is_unwanted(name)
             || (is_chunked && name == "content-length")
-            || listed.iter().any(|it| it.eq_ignore_ascii_case(name))
+            || listed.iter().any(|token| token.eq_ignore_ascii_case(name))
     };
     for name in headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
@@ -134,10 +140,10 @@ pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &H
 pub(super) fn prepare_response(headers: &mut HeaderMap) {
     remove(headers, |_| false);
     // Do not let an application set the platform's cookies, or it could replace the user's console or staff session.
-    if headers.get_all(header::SET_COOKIE).iter().any(|it| has_prefix(it.as_bytes(), COOKIE_PREFIX)) {
+    if headers.get_all(header::SET_COOKIE).iter().any(|value| has_prefix(value.as_bytes(), COOKIE_PREFIX)) {
         let all = headers.get_all(header::SET_COOKIE).into_iter();
         let others: Vec<HeaderValue> =
-            all.filter(|it| !has_prefix(it.as_bytes(), COOKIE_PREFIX)).cloned().collect();
+            all.filter(|value| !has_prefix(value.as_bytes(), COOKIE_PREFIX)).cloned().collect();
         headers.remove(header::SET_COOKIE);
         headers.extend(others.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
     }
@@ -154,10 +160,10 @@ fn has_prefix(cookie: &[u8], prefix: &str) -> bool {
 pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     let Some(line) = headers.get(header::COOKIE) else { return };
     let cookies = || line.as_bytes().split(|byte| *byte == b';');
-    if !cookies().any(|it| has_prefix(it, prefix)) {
+    if !cookies().any(|cookie| has_prefix(cookie, prefix)) {
         return;
     }
-    let others: Vec<&[u8]> = cookies().filter(|it| !has_prefix(it, prefix)).collect();
+    let others: Vec<&[u8]> = cookies().filter(|cookie| !has_prefix(cookie, prefix)).collect();
     match HeaderValue::from_bytes(others.join(&b';').trim_ascii()).ok().filter(|rest| !rest.is_empty()) {
         Some(rest) => headers.insert(header::COOKIE, rest),
         None => headers.remove(header::COOKIE),
@@ -170,7 +176,8 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
         .get_all(header::COOKIE)
         .into_iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let value = cookies.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    let value =
+        cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
     str::from_utf8(value).ok()
 }
 

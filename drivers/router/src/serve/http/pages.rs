@@ -94,7 +94,7 @@ pub(super) fn challenge(key_authorization: &str) -> Response<Content> {
 
 pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Response<Content> {
     let port = https_port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
-    let target = head.uri.path_and_query().map(|it| it.as_str()).filter(|it| it.starts_with('/'));
+    let target = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
     let Ok(location) = format!("https://{host}{port}{}", target.unwrap_or("/")).try_into() else {
         return error(Failure::BadHost, host);
     };

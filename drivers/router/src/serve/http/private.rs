@@ -42,12 +42,12 @@ impl PrivateConnections {
     pub fn backend_in(&self, pool: &Pool) -> Option<Arc<Backend>> {
         let idle = lock(&self.0);
         let mut backends = idle.iter().flatten().rev().map(|(backend, _)| backend);
-        backends.find(|own| pool.backends().any(|it| Arc::ptr_eq(it, own))).cloned()
+        backends.find(|own| pool.backends().any(|backend| Arc::ptr_eq(backend, own))).cloned()
     }
 
     pub fn put(&self, backend: Arc<Backend>, connection: Connection) {
         if let Some(idle) = lock(&self.0).as_mut() {
-            idle.retain(|(_, it)| !it.sender.is_closed());
+            idle.retain(|(_, connection)| !connection.sender.is_closed());
             idle.drain(..idle.len().saturating_sub(IDLE_MAX - 1));
             idle.push((backend, connection));
         }
@@ -57,7 +57,7 @@ impl PrivateConnections {
         let (_, mut connection) = {
             let mut idle = lock(&self.0);
             let idle = idle.as_mut()?;
-            let at = idle.iter().rposition(|(it, _)| Arc::ptr_eq(it, backend))?;
+            let at = idle.iter().rposition(|(other, _)| Arc::ptr_eq(other, backend))?;
             idle.remove(at)
         };
         connection.sender.ready().await.ok().map(|()| connection)

@@ -75,7 +75,8 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let duration = self.started.elapsed();
-        let (status, latency) = self.status.map_or((ABANDONED, duration), |(it, time)| (it.as_u16(), time));
+        let (status, latency) =
+            self.status.map_or((ABANDONED, duration), |(status, time)| (status.as_u16(), time));
         if let Some(pool) = &self.route.pool {
             pool.count_request(status, latency);
         }
@@ -151,7 +152,7 @@ impl Body for ResponseBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if let Some(record) = &mut self.record
-            && record.revoked.take_if(|it| it.as_mut().poll(cx).is_ready()).is_some()
+            && record.revoked.take_if(|revoked| revoked.as_mut().poll(cx).is_ready()).is_some()
         {
             return Poll::Ready(Some(Err(io::ErrorKind::PermissionDenied.into())));
         }
@@ -160,7 +161,7 @@ impl Body for ResponseBody {
             Content::Relayed(relayed) => {
                 let frame = ready!(Pin::new(&mut relayed.body).poll_frame(cx));
                 relayed.has_ended = frame.is_none();
-                frame.map(|it| it.map_err(io::Error::other))
+                frame.map(|frame| frame.map_err(io::Error::other))
             }
             Content::ReadAhead(rest) => ready!(rest.poll_frame(cx)),
         };

@@ -167,7 +167,8 @@ impl RequestBody {
     /// whose sender may wait for the backend's replies, and a large body, which the backend may want to refuse early.
     pub(super) async fn buffer(&mut self, idle_time: Duration) -> Result<(), Failure> {
         let Some(Streamed { buffered, body, busy, .. }) = self.0.as_deref_mut() else { return Ok(()) };
-        let mut missing = body.size_hint().exact().filter(|it| *it <= BODY_BYTES_MAX as u64).unwrap_or(0);
+        let mut missing =
+            body.size_hint().exact().filter(|bytes| *bytes <= BODY_BYTES_MAX as u64).unwrap_or(0);
         let usage = Arc::<Usage>::default();
         while missing > 0 && usage.has_space() {
             let frame = timeout(idle_time, body.frame()).await.map_err(|_| Failure::SlowBody)?;
@@ -217,13 +218,13 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|it| it.buffered.is_empty() && it.body.is_end_stream())
+        self.0.as_ref().is_none_or(|streamed| streamed.buffered.is_empty() && streamed.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(streamed) = &self.0 else { return SizeHint::with_exact(0) };
         let buffered: usize =
-            streamed.buffered.iter().filter_map(|it| it.frame.data_ref()).map(Bytes::len).sum();
+            streamed.buffered.iter().filter_map(|buffered| buffered.frame.data_ref()).map(Bytes::len).sum();
         let rest = streamed.body.size_hint().exact();
         rest.map(|rest| SizeHint::with_exact(rest + buffered as u64)).unwrap_or_default()
     }

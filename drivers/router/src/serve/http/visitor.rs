@@ -29,14 +29,16 @@ pub(super) enum Hop {
 
 impl Visitor {
     pub fn of(client: &Client, headers: &HeaderMap, proxies: &[IpRange]) -> Self {
-        if client.app.is_some() || !proxies.iter().any(|it| it.contains(client.ip)) {
+        if client.app.is_some() || !proxies.iter().any(|proxy| proxy.contains(client.ip)) {
             let address = client.app.is_none().then_some(client.ip);
             return Self { address, text: client.address.clone(), scheme: client.scheme, hop: Hop::Direct };
         }
         let address = forwarded_address(headers, proxies);
-        let text = address.and_then(|it| HeaderValue::try_from(it.to_string()).ok());
+        let text = address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
         let (scheme, hop) = match headers::tokens(headers, &FORWARDED_PROTO).next() {
-            Some(it) if it.eq_ignore_ascii_case("https") || it == "wss" => (Scheme::Https, Hop::Proxy),
+            Some(scheme) if scheme.eq_ignore_ascii_case("https") || scheme == "wss" => {
+                (Scheme::Https, Hop::Proxy)
+            }
             Some(_) => (Scheme::Http, Hop::Proxy),
             None => (client.scheme, Hop::ProxyWithoutScheme),
         };
@@ -52,10 +54,11 @@ fn forwarded_address(headers: &HeaderMap, proxies: &[IpRange]) -> Option<IpAddr>
     for entry in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
         let text = str::from_utf8(entry).ok()?.trim();
         // IIS and Azure append the port.
-        let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|it| it.ip()));
+        let address =
+            text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
         let address = address.ok()?.to_canonical();
         found = Some(address);
-        if !proxies.iter().any(|it| it.contains(address)) {
+        if !proxies.iter().any(|proxy| proxy.contains(address)) {
             break;
         }
     }

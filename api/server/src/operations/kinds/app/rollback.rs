@@ -72,13 +72,14 @@ impl Plan {
         let find = || {
             let share = app.spec.template.persistence.as_ref()?.share;
             let status = state.storage.volumes.get(&share)?;
-            let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|it| {
-                let SnapshotOwner::Release { app, live, next } = it.owner else { return None };
-                (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live, next))
+            let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|snapshot| {
+                let SnapshotOwner::Release { app, live, next } = snapshot.owner else { return None };
+                (app == id && wanted.is_none_or(|wanted| wanted == live)).then_some((snapshot, live, next))
             })?;
             // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
             // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
-            let package = |number: u64| app.status.releases.get(&number).map(|it| it.template.package);
+            let package =
+                |number: u64| app.status.releases.get(&number).map(|release| release.template.package);
             if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
                 return None;
             }
@@ -98,17 +99,21 @@ impl Plan {
         }
         let exists = |id: ResourceId| {
             let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
-            database.is_some_and(|it| !it.is_trashed())
+            database.is_some_and(|resource| !resource.is_trashed())
         };
         if !plan.databases.iter().all(|it| exists(it.0)) {
             let why = format!("had a database in release {} that is deleted", plan.release);
             return Err(refused(name, &why).remedy("Look for it in the trash: scpctl trash list"));
         }
-        let shares_data = |it: &Template| {
-            it.shares().any(|share| share == plan.share)
-                || it.databases.values().any(|it| plan.databases.iter().any(|(own, _)| *own == it.database))
+        let shares_data = |template: &Template| {
+            template.shares().any(|share| share == plan.share)
+                || template
+                    .databases
+                    .values()
+                    .any(|binding| plan.databases.iter().any(|(own, _)| *own == binding.database))
         };
-        if let Some(other) = state.apps().find(|it| it.resource.id != id && shares_data(&it.spec.template)) {
+        if let Some(other) = state.apps().find(|app| app.resource.id != id && shares_data(&app.spec.template))
+        {
             return Err(refused(name, &format!("shares its data with app {}", other.resource.name)));
         }
         Ok(plan)
@@ -168,7 +173,12 @@ impl Plan {
             }
             let host = Runner::new(run, work)?;
             host.extend_wait(
-                WAIT_S + run.call.state.spec_of::<Database>(id).map_or(0, |it| it.resources.disk_mib),
+                WAIT_S
+                    + run
+                        .call
+                        .state
+                        .spec_of::<Database>(id)
+                        .map_or(0, |database| database.resources.disk_mib),
             );
             scp_workflow::wait::database(&host, host.client().await?, &id.to_string()).await?;
         }
@@ -186,7 +196,8 @@ impl Plan {
         for (engine, former) in &release.template.databases {
             // Prefer the application's current database binding, because the restored database has the
             // original's current passwords, not the old ones.
-            let current = template.databases.get(engine).filter(|it| it.database == former.database);
+            let current =
+                template.databases.get(engine).filter(|database| database.database == former.database);
             let mut binding = current.unwrap_or(former).clone();
             let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
             binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
@@ -216,16 +227,16 @@ impl Plan {
     async fn save_files(&self, run: &mut Run, name: &Name) -> Result<Option<ImageId>, Problem> {
         let Self { app, share, .. } = *self;
         let has_stopped = move |state: &State| {
-            state.app(app).is_none_or(|it| it.status.instances.is_empty())
+            state.app(app).is_none_or(|app| app.status.instances.is_empty())
                 && !state
                     .nodes_up()
                     .flat_map(|node| state.evictions_on(node.id))
-                    .any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app))
+                    .any(|eviction| matches!(eviction.unit, Unit::Instance(key) if key.app == app))
         };
         // Look for running tasks and shells too: stopping the application does not end them, and they would
         // keep the share in use.
         let task_of = move |state: &State| {
-            state.app(app)?.status.tasks.iter().find(|(_, it)| !it.has_ended()).map(|(number, _)| *number)
+            state.app(app)?.status.tasks.iter().find(|(_, task)| !task.has_ended()).map(|(number, _)| *number)
         };
         loop {
             let overdue = refused(name, "is stopped, but still has an instance or a task");
@@ -235,11 +246,11 @@ impl Plan {
             run.say(format!("Task {task} was cancelled, because it used the files."));
         }
         let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
-        if status.snapshots.iter().any(|it| it.owner == self.owner() && it.is_taken) {
+        if status.snapshots.iter().any(|snapshot| snapshot.owner == self.owner() && snapshot.is_taken) {
             return Ok(None);
         }
         match run.call.cluster().take_snapshot(None, &[share], self.owner()).await.map_err(Problem::from) {
-            Ok(taken) => Ok(taken.map(|it| it.id)),
+            Ok(taken) => Ok(taken.map(|snapshot| snapshot.id)),
             // Abandon the rollback only after a permanent error. After any other, the operation is retried.
             Err(problem) if problem.status < 500 => self.abandon(run, None).await.and(Err(problem)),
             Err(problem) => Err(problem),
@@ -256,8 +267,10 @@ impl Plan {
     async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
         renew(run).await?;
         let status = run.call.made(run.call.state.storage.volumes.get(&self.share))?;
-        let own = status.snapshots.iter().filter(|it| it.owner == self.owner());
-        let own = own.filter(|it| !it.is_taken || Some(it.id) == taken).map(|it| (self.share, it.id));
+        let own = status.snapshots.iter().filter(|snapshot| snapshot.owner == self.owner());
+        let own = own
+            .filter(|snapshot| !snapshot.is_taken || Some(snapshot.id) == taken)
+            .map(|snapshot| (self.share, snapshot.id));
         let own = own.collect();
         discard_snapshots(run.call.cluster(), own).await?;
         let start = self.change(run, Power::Running, None)?;
@@ -278,7 +291,7 @@ impl Plan {
             run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
         // The revert is refused if a task has started since the snapshot. Abandon the rollback then, but only
         // if this attempt took the snapshot, which proves that the files have not been reverted yet.
-        if taken.is_some() && begun.as_ref().is_err_and(|it| it.status < 500) {
+        if taken.is_some() && begun.as_ref().is_err_and(|error| error.status < 500) {
             self.abandon(run, taken).await?;
         }
         begun?;
@@ -321,7 +334,7 @@ impl Steps for AppRollbackSteps {
         run.call.may(Action::ResourceManage, scope(work.project))?;
         let plan = Self::parameters(run, work)?;
         let has_release =
-            run.record().is_some_and(|it| it.is_published) && next_number(plan.app(run)?) > plan.next;
+            run.record().is_some_and(|record| record.is_published) && next_number(plan.app(run)?) > plan.next;
         if !has_release {
             plan.restore_databases(run, work).await?;
             // Do a dry run first, so that any refusal comes while the application is still running.

@@ -65,7 +65,9 @@ async fn start_next(server: &Server) -> Result<(), Problem> {
 /// Selects the next test restore. None starts during a real restore, which needs the capacity. A test that
 /// ended without a result, for example by cancellation, is retried after a day.
 fn next(state: &State, now: Timestamp) -> Option<Request> {
-    if state.backups.targets.is_empty() || state.operations.running.values().any(|it| it.work.recreates()) {
+    if state.backups.targets.is_empty()
+        || state.operations.running.values().any(|operation| operation.work.recreates())
+    {
         return None;
     }
     let point = state.proofs_due(now).into_iter().find(|point| {

@@ -80,8 +80,8 @@ pub(crate) async fn reboot(
     let is_confirmed = AtomicBool::new(is_confirmed);
     until(host, &server.name, "check the server's console", || async {
         let seen = client.get_node(&server.id).await?;
-        let is_up =
-            seen.phase != v1::NodePhase::Down && seen.live.is_none_or(|it| it.heard_ms_ago < HEARD_WITHIN_MS);
+        let is_up = seen.phase != v1::NodePhase::Down
+            && seen.live.is_none_or(|live| live.heard_ms_ago < HEARD_WITHIN_MS);
         let has_booted = boot_id(run, node).await.ok().map(|id| id != request.boot_id);
         if has_booted == Some(false) && !is_confirmed.load(Ordering::Relaxed) {
             let again = async {

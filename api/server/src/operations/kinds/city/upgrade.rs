@@ -70,7 +70,7 @@ fn refused(what: String) -> Error {
 }
 
 fn all_are_up(call: &Call) -> Result<()> {
-    let Some(down) = call.state.nodes.values().find(|it| !it.is_up()) else { return Ok(()) };
+    let Some(down) = call.state.nodes.values().find(|node| !node.is_up()) else { return Ok(()) };
     let name = &down.profile.name;
     Err(refused(format!("{name} is down, and an upgrade needs all servers"))
         .remedy(format!("bring it back or remove it. See why it is down: scpctl node explain {name}")))
@@ -78,7 +78,7 @@ fn all_are_up(call: &Call) -> Result<()> {
 
 async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<Value> {
     // Resume from the checkpoint, if any. It lists the servers that remain to be upgraded, starting with the one in progress.
-    let saved = run.record().and_then(|it| it.checkpoints.get(STAGE)).cloned();
+    let saved = run.record().and_then(|record| record.checkpoints.get(STAGE)).cloned();
     let mut is_started = saved.is_some();
     let mut left: Vec<NodeId> = match saved {
         Some(ids) => ids.split(' ').flat_map(str::parse).collect(),
@@ -104,7 +104,7 @@ async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<V
 
 /// The last sentence of a successful upgrade, which claims no more than the servers have checked.
 fn conclusion(run: &Run, request: &CityUpgrade) -> &'static str {
-    if run.live.borrow().report.notes.iter().any(|it| it.contains(WARNING)) {
+    if run.live.borrow().report.notes.iter().any(|note| note.contains(WARNING)) {
         "The upgrade has ended, but updates may be missing: see the warnings above."
     } else if request.offline {
         "All servers have the packages in their /var/lib/scp-upgrade/packages. Other updates were not checked."
@@ -120,7 +120,7 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     for id in run.call.state.nodes.keys() {
         servers.push(Server::new(run, work, *id).await?);
     }
-    servers.sort_by_key(|it| it.node.name.clone());
+    servers.sort_by_key(|server| server.node.name.clone());
     for server in &servers {
         server.send(step, SLOW).await.map_err(Problem::from)?.map_err(|why| server.unprepared(&why))?;
     }
@@ -156,10 +156,15 @@ async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(
     let (services, node) =
         (client.status().await?.services.unwrap_or_default(), client.get_node(node).await?);
     let mut all = Vec::new();
-    for it in services.problems {
+    for problem in services.problems {
         all.push((
-            it.id,
-            format!("{} {} does not work: {}", crate::probes::noun(it.kind), it.name, it.reason),
+            problem.id,
+            format!(
+                "{} {} does not work: {}",
+                crate::probes::noun(problem.kind),
+                problem.name,
+                problem.reason
+            ),
         ));
     }
     if node.phase == v1::NodePhase::Down {
@@ -186,8 +191,9 @@ struct Baseline {
 /// yields `None`, because it keeps no checkpoints.
 fn baseline_of_failure(call: &Call, node: NodeId) -> Option<Baseline> {
     let upgrades = call.state.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
-    let started = upgrades.filter(|it| it.is_published || it.checkpoints.contains_key("faults"));
-    let saved = &started.max_by_key(|it| it.epoch)?.checkpoints;
+    let started =
+        upgrades.filter(|operation| operation.is_published || operation.checkpoints.contains_key("faults"));
+    let saved = &started.max_by_key(|operation| operation.epoch)?.checkpoints;
     let server: NodeId = saved.get(STAGE)?.split(' ').next()?.parse().ok()?;
     let faults = saved.get("faults").filter(|_| server == node)?.clone();
     Some(Baseline { faults, before: serde_json::from_str(saved.get("before")?).ok()? })
@@ -250,7 +256,7 @@ impl<'a> Server<'a> {
     /// quorum while one restarts.
     async fn check_membership(&self) -> scp_client::client::Result<()> {
         match self.run.call.cluster().read(Consistency::Stale).await {
-            Ok(it) if !it.state.nodes.contains_key(&self.id) => {
+            Ok(read) if !read.state.nodes.contains_key(&self.id) => {
                 Err(ClientError::Problem(Box::new(Problem::not_found("node", &self.node.name))))
             }
             _ => Ok(()),
@@ -370,10 +376,10 @@ impl<'a> Server<'a> {
             }
             _ => format!("the upgrade and its rollback have failed on {name}"),
         });
-        error.why.extend(fault.into_iter().chain([status.message]).filter(|it| !it.is_empty()));
+        error.why.extend(fault.into_iter().chain([status.message]).filter(|text| !text.is_empty()));
         // Wait for the server to come back before failing, because a failed operation ends the server's drain
         // only if the server is up.
-        error.why.extend(self.new_fault(known).await?.map(|it| format!("after the rollback, {it}")));
+        error.why.extend(self.new_fault(known).await?.map(|fault| format!("after the rollback, {fault}")));
         Err(error
             .because("Debian's updates stay, and the servers before it stay upgraded")
             .remedy(self.remedy()))

@@ -32,10 +32,15 @@ pub(super) fn on_database(
         return Err(Problem::invalid_field("password", "is needed"));
     }
     // Refuse names that the database's client programs would parse as options or as a connection string.
-    if login.database.as_ref().is_some_and(|it| it.starts_with('-') || it.contains(['=', '`', '"', '/'])) {
+    if login
+        .database
+        .as_ref()
+        .is_some_and(|database| database.starts_with('-') || database.contains(['=', '`', '"', '/']))
+    {
         return Err(Problem::invalid_field("database", "is not the name of a database"));
     }
     login.name = found.id.to_string();
-    let size_mib = call.state.storage.databases.get(&found.id).map_or(1, |it| it.backup.size_mib.max(1));
+    let size_mib =
+        call.state.storage.databases.get(&found.id).map_or(1, |status| status.backup.size_mib.max(1));
     Ok((workflow::new(call, kind, Subject::Resource(found.key()), found.name.clone()), size_mib))
 }

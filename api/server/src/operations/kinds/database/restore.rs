@@ -44,7 +44,7 @@ pub(crate) fn is_needed(call: &Call, create: &CreateResource) -> bool {
 pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(), Problem> {
     let database = Subject::Resource(ResourceKey { kind: Kind::Database, id: create.id });
     let (id, subject) = (OperationId(create.id.0), Subject::Project(call.made(create.project)?));
-    if let Some(known) = call.state.operations.get(id).map(|it| &it.work) {
+    if let Some(known) = call.state.operations.get(id).map(|operation| &operation.work) {
         if !known.is(OperationKind::DatabaseRestore)
             || known.subject() != subject
             || *known.name() != create.name
@@ -55,7 +55,7 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
         // Ignore a missing two-person approval in this dry run. The runner's real command is then refused,
         // which opens the approval request.
         let refusal = call.try_out(Command::CreateResource(Box::new(create.clone()))).err();
-        refusal.filter(|it| it.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
+        refusal.filter(|error| error.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
         let mut work = DatabaseRestoreSteps::work(call, subject, create.name.clone());
         let parameters =
             Parameters { create, labels: take(&mut call.labels), protects: take(&mut call.protects) };
@@ -76,7 +76,7 @@ impl Steps for DatabaseRestoreSteps {
         run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
         let Parameters { create, labels, protects } = Self::parameters(run, work)?;
         let database = create.id;
-        if run.record().is_none_or(|it| it.created.is_empty()) {
+        if run.record().is_none_or(|record| record.created.is_empty()) {
             (run.call.labels, run.call.protects) = (labels, protects);
             run.commit(Command::CreateResource(Box::new(create))).await?;
             run.say(format!("Created database {}.", work.name));
@@ -84,7 +84,7 @@ impl Steps for DatabaseRestoreSteps {
         match await_start(run, database).await {
             // Fail only if the operation is not published. Once it is, the database has served clients, so the
             // restore succeeded even if the database was deleted since.
-            Err(problem) if run.record().is_none_or(|it| !it.is_published) => Err(problem),
+            Err(problem) if run.record().is_none_or(|record| !record.is_published) => Err(problem),
             Ok(()) | Err(_) => Ok(Value::Null),
         }
     }

@@ -27,7 +27,7 @@ impl Steps for DatabaseUpgradeSteps {
         let database = order.database.to_string();
         // Start the upgrade only once. The commit that starts it also sets `upgraded` in the operation's record,
         // so a later attempt skips this step.
-        if run.record().is_none_or(|it| it.upgraded.is_none()) {
+        if run.record().is_none_or(|record| record.upgraded.is_none()) {
             run.commit(Command::StepDatabase(Box::new(order))).await?;
         }
         scp_workflow::upgrade::finish(&database, work.name.as_str(), &Runner::new(run, work)?).await?;

@@ -90,7 +90,13 @@ impl Steps for ExportDownloadSteps {
 /// Wraps a snapshot's byte stream so that it renews the download's lease while data flows. The client may be
 /// unable to renew the lease itself, because its login can expire during the transfer.
 pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: ByteStream) -> ByteStream {
-    let owner = call.state.storage.volumes.get(&volume).and_then(|it| it.snapshot(id)).map(|it| it.owner);
+    let owner = call
+        .state
+        .storage
+        .volumes
+        .get(&volume)
+        .and_then(|volume| volume.snapshot(id))
+        .map(|snapshot| snapshot.owner);
     let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
     let Some(download) = call.state.operations.get(download) else { return bytes };
     let (renew, cluster) = (download.command(OperationChange::Renew), call.server.shared.cluster.clone());
@@ -113,7 +119,7 @@ async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]
     let kept = state.export_snapshots(download);
     for &id in volumes {
         if kept.iter().all(|it| it.0 != id) {
-            let vm = state.spec_of::<Volume>(id).and_then(|it| it.vm);
+            let vm = state.spec_of::<Volume>(id).and_then(|volume| volume.vm);
             let group = vm.map_or(Subject::Resource(ResourceKey { kind: Kind::Volume, id }), Subject::Vm);
             groups.entry(group).or_default().push(id);
         }

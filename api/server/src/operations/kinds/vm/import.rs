@@ -195,7 +195,7 @@ pub(crate) async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<Stri
 /// Deletes an image that was uploaded for an import. The city keeps it until the volume has all of its data.
 /// Any other image may have other uses, and stays.
 async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(), Problem> {
-    if call.state.spec_of::<Volume>(volume).is_some_and(|it| it.flattening == Flattening::Off) {
+    if call.state.spec_of::<Volume>(volume).is_some_and(|volume| volume.flattening == Flattening::Off) {
         let change = v1::VolumeChange { encrypt: true, ..v1::VolumeChange::default() };
         send(call, Method::PATCH, &format!("/v1/volumes/{volume}"), json!(change)).await?;
     }

@@ -123,7 +123,11 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
     }
     let volumes = call.state.volumes_of(work.vm);
     let sources: Vec<SourceVolume> = volumes
-        .map(|(it, volume)| SourceVolume { id: it.id, name: it.name.clone(), is_root: volume.is_root })
+        .map(|(resource, volume)| SourceVolume {
+            id: resource.id,
+            name: resource.name.clone(),
+            is_root: volume.is_root,
+        })
         .collect();
     let images = images(run, work, &sources)?;
     for source in &sources {
@@ -180,7 +184,7 @@ async fn find_set(
     }
     let sources: Vec<SourceVolume> = set
         .iter()
-        .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })
+        .map(|member| SourceVolume { id: member.volume, name: member.name.clone(), is_root: member.boots })
         .collect();
     let images = images(run, work, &sources)?;
     let disks =

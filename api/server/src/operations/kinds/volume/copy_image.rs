@@ -37,7 +37,7 @@ pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
         let last = Box::pin(as_snapshot(run, reference.schedule, saved, about)).await?;
         return run.finish(last).await;
     }
-    if run.record().is_none_or(|it| it.created.is_empty()) {
+    if run.record().is_none_or(|record| record.created.is_empty()) {
         if let CopySource::Volume(volume) = work.source {
             run.is_first_attempt()?;
             readable_volume(&run.call, &volume.to_string(), None)?;
@@ -70,7 +70,7 @@ async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Prob
     worth_sending(call, &about, 1)?;
     call.state.may_add_snapshot(project, volume)?;
     let taken = call.cluster().take_snapshot(None, &[volume], SnapshotOwner::Unclaimed).await?;
-    Ok(taken.map(|it| about.claim(volume, it.id)))
+    Ok(taken.map(|snapshot| about.claim(volume, snapshot.id)))
 }
 
 /// Stores the data on this node.
@@ -81,7 +81,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
     if call.state.compute.images.contains_key(&id) {
         return Err(Rejection::IdTaken { subject: Subject::Image(id) }.into());
     }
-    if run.record().is_some_and(|it| it.attempts > 1) {
+    if run.record().is_some_and(|record| record.attempts > 1) {
         // Discard what an earlier attempt stored, because it may be the data of another point in time.
         call.cluster().discard_image(id).await?;
     }

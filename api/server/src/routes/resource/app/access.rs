@@ -52,7 +52,7 @@ pub(crate) async fn app_env(
     let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
     let template =
         call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
-    let (env, bindings) = template.map(|it| (it.env, it.databases)).unwrap_or_default();
+    let (env, bindings) = template.map(|template| (template.env, template.databases)).unwrap_or_default();
     let databases = bindings.into_iter().map(|(engine, binding)| v1::BindingLogin {
         engine: engine.word().into(),
         user: binding.user.to_string(),
@@ -112,13 +112,13 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     let mut log = v1::AppLog { lines: Vec::new(), unreachable: Vec::new() };
     for (node, lines) in join_all(asked.collect::<Vec<_>>()).await {
         log.unreachable.extend(lines.is_none().then(|| node.clone()));
-        log.lines.extend(lines.into_iter().flatten().map(|it| v1::AppLogLine {
-            time_us: it.time_us,
+        log.lines.extend(lines.into_iter().flatten().map(|line| v1::AppLogLine {
+            time_us: line.time_us,
             node: node.clone(),
-            source: it.source,
-            release: it.release,
-            epoch: it.epoch,
-            text: it.text,
+            source: line.source,
+            release: line.release,
+            epoch: line.epoch,
+            text: line.text,
         }));
     }
     log.lines.sort_by_key(|line| line.time_us);
@@ -187,7 +187,9 @@ pub(crate) async fn task_terminal(
     let task =
         call.state.app(key.id).and_then(|app| app.status.tasks.get(&number)).filter(|task| task.is_terminal);
     let instance = task.and_then(|task| task.epoch).map(|epoch| InstanceKey { app: key.id, epoch });
-    let Some((instance, node)) = instance.and_then(|it| Some((it, call.state.instance(it)?.node))) else {
+    let Some((instance, node)) =
+        instance.and_then(|instance| Some((instance, call.state.instance(instance)?.node)))
+    else {
         return Err(Problem::new(Code::WrongState, format!("task {number} does not wait for a terminal")));
     };
     call.look(Access::Console, Subject::Resource(key)).await?;

@@ -66,13 +66,14 @@ fn fits(
     query: &CapacityQuery,
 ) -> Result<v1::AppCapacity, Problem> {
     let single_server = state.tunnel_nodes().count() == 1;
-    let find = |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|it| it.id);
+    let find =
+        |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|resource| resource.id);
     let resized = query.resized_app.as_deref().map(find).transpose()?.and_then(|id| state.app(id));
     let rooms = state.nodes.values().map(|node| {
         let replaced = resized.iter().flat_map(|app| app.status.instances.values());
-        let replaced = replaced.filter(|it| it.node == node.id && it.is_web());
-        let free =
-            replaced.fold(state.free(node), |sum, it| sum.plus(it.takes).plus(state.sandbox_overhead()));
+        let replaced = replaced.filter(|instance| instance.node == node.id && instance.is_web());
+        let free = replaced
+            .fold(state.free(node), |sum, instance| sum.plus(instance.takes).plus(state.sandbox_overhead()));
         (node, Room { offered: state.offered(node), free })
     });
     let mut trial = Trial { state, project, rooms: rooms.collect() };
@@ -154,11 +155,13 @@ impl Trial<'_> {
         if count.contains(&placed) {
             return Ok(());
         }
-        let causes =
-            obstacles.iter().take(NODES_NAMED_MAX).map(|(node, it)| format!("{} {it}", node.profile.name));
+        let causes = obstacles
+            .iter()
+            .take(NODES_NAMED_MAX)
+            .map(|(node, obstacle)| format!("{} {obstacle}", node.profile.name));
         let detail =
             format!("the application was not deployed: too few servers have the capacity for {what}");
-        let first = obstacles.iter().find_map(|(node, it)| remedy(self.state, node, it));
+        let first = obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle));
         Err(Problem::new(Code::NoRoom, detail).reason(causes.collect::<Vec<_>>().join("; ")).remedy(
             first.unwrap_or_else(|| "Have an administrator add a server: scpctl token create".into()),
         ))

@@ -101,21 +101,25 @@ pub(crate) async fn publish_app(
             )
         })?
         .template;
-    let needed = |engine, it: &Binding| NeededDatabase {
-        schema: it.schema.clone(),
+    let needed = |engine, binding: &Binding| NeededDatabase {
+        schema: binding.schema.clone(),
         accepts_any_login: match call.state.level >= Level::FIFTH {
-            true => app.login_check(engine, it) == Some(LoginCheck::Any),
-            false => it.accepts_any_login,
+            true => app.login_check(engine, binding) == Some(LoginCheck::Any),
+            false => binding.accepts_any_login,
         },
-        scheme: it.scheme.clone(),
+        scheme: binding.scheme.clone(),
     };
     let publication = Publication {
         package,
         release: body.release,
         description: body.description.trim().to_owned(),
         program: template.program.clone(),
-        databases: template.databases.iter().map(|(engine, it)| (*engine, needed(*engine, it))).collect(),
-        shared: template.mounts.iter().map(|it| it.path.clone()).collect(),
+        databases: template
+            .databases
+            .iter()
+            .map(|(engine, binding)| (*engine, needed(*engine, binding)))
+            .collect(),
+        shared: template.mounts.iter().map(|mount| mount.path.clone()).collect(),
         variables: template.env.keys().cloned().collect(),
         cron: app.spec.cron.clone(),
         memory_mib: template.memory_mib,
@@ -158,11 +162,11 @@ fn published<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Public
 
 fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
     let content = call.state.compute.images.get(&it.package).map(|archive| &archive.content);
-    let databases = it.databases.iter().map(|(engine, it)| v1::CatalogDatabase {
+    let databases = it.databases.iter().map(|(engine, needed)| v1::CatalogDatabase {
         engine: engine.word().into(),
-        schema: it.schema.to_string(),
-        any_login: it.accepts_any_login,
-        scheme: it.scheme.clone(),
+        schema: needed.schema.to_string(),
+        any_login: needed.accepts_any_login,
+        scheme: needed.scheme.clone(),
     });
     let cron = it.cron.iter().map(|(name, job)| {
         (name.to_string(), v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() })
@@ -198,8 +202,8 @@ fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_catalog(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
-    let offered = call.state.catalog().filter(|(_, it)| call.may_copy(it.package).is_ok());
-    let mut entries: Vec<_> = offered.map(|(app, it)| entry(&call, app, it)).collect();
+    let offered = call.state.catalog().filter(|(_, publication)| call.may_copy(publication.package).is_ok());
+    let mut entries: Vec<_> = offered.map(|(app, publication)| entry(&call, app, publication)).collect();
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     call.ok(&v1::Catalog { entries })
 }
@@ -237,10 +241,11 @@ pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Ans
 /// a build has changed its digest, or the treaty has ended.
 fn is_installed(state: &State, asked: &v1::AppOriginSet, package: ImageId) -> bool {
     let digest = |id: ImageId| state.compute.images.get(&id).map(|archive| archive.content.digest);
-    let is_asked = |it: &SignedOrigin| it.city.as_str() == asked.city && it.document == asked.document;
-    let releases = state.apps.statuses.values().flat_map(|it| it.releases.values());
-    let installed = releases.filter(|it| it.template.origin.as_deref().is_some_and(is_asked));
-    installed.filter_map(|it| digest(it.code?)).any(|it| Some(it) == digest(package))
+    let is_asked =
+        |origin: &SignedOrigin| origin.city.as_str() == asked.city && origin.document == asked.document;
+    let releases = state.apps.statuses.values().flat_map(|status| status.releases.values());
+    let installed = releases.filter(|release| release.template.origin.as_deref().is_some_and(is_asked));
+    installed.filter_map(|release| digest(release.code?)).any(|installed| Some(installed) == digest(package))
 }
 
 /// Verifies a package's claimed origin: the catalog entry must be signed under a partner city's CA and refer
@@ -272,7 +277,7 @@ pub(super) fn verified_origin(
     }
     let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     if let Some(class) =
-        class.map_err(|error| error.to_string())?.filter(|it| *it > state.class_of_image(package))
+        class.map_err(|error| error.to_string())?.filter(|class| *class > state.class_of_image(package))
     {
         return Err(format!(
             "is {class} data, and the project has no such class. Choose another project, or declare it: scpctl project policy --help"

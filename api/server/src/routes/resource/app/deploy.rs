@@ -59,7 +59,7 @@ pub(crate) async fn deploy_package(
     Body(body): Body<v1::PackageDeploy>,
 ) -> Answer {
     let (operation, package) = (workflow::id(&call), package_id(&call));
-    let started = call.state.operations.get(operation).and_then(|it| it.work.project());
+    let started = call.state.operations.get(operation).and_then(|operation| operation.work.project());
     // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
     let released = || {
         call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
@@ -108,17 +108,18 @@ async fn plan(
     if body.create_only && existing.is_some() {
         return Err(Problem::invalid_field("name", format!("the application {name} exists already")));
     }
-    let before = existing.as_ref().map(|it| &it.spec);
+    let before = existing.as_ref().map(|app| &app.spec);
     let (mut plan, packed) = pack(call, staged, flags, before.cloned(), body.packaged_dump.clone()).await?;
     plan.select_version(before, &view::app_settings(&call.state))
-        .map_err(|it| Problem::new(Code::NotFound, it.what).remedy(it.remedy))?;
+        .map_err(|error| Problem::new(Code::NotFound, error.what).remedy(error.remedy))?;
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
     if plan.is_composed() && before.is_none() && !capacity::has_persistence(&call.state) {
         return Err(Problem::new(Code::NoRoom, NEEDS_PERSISTENCE).remedy("See the servers: scpctl status"));
     }
     let plan = if capacity::has_persistence(&call.state) { plan } else { plan.without_new_persistence() };
     let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
-    let missing = wanted.iter().filter(|it| find::<Database>(&call.state, project, &it.name).is_none());
+    let missing =
+        wanted.iter().filter(|database| find::<Database>(&call.state, project, &database.name).is_none());
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
         owner.city = capacity::check(call, project, &query)?;
     }
@@ -211,12 +212,14 @@ async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -
 fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
     let mut invalid = Invalid::default();
     let name = invalid.name("name", &body.name);
-    let database =
-        body.database.as_ref().and_then(|it| invalid.take("database", it.parse::<scp_package::Database>()));
+    let database = body
+        .database
+        .as_ref()
+        .and_then(|database| invalid.take("database", database.parse::<scp_package::Database>()));
     let runtime = body
         .runtime
         .as_ref()
-        .and_then(|it| invalid.take("runtime", it.parse::<scp_package::RuntimeChoice>()));
+        .and_then(|runtime| invalid.take("runtime", runtime.parse::<scp_package::RuntimeChoice>()));
     invalid.check(
         body.instances.is_some() || body.max_instances.is_none(),
         "instances",
@@ -254,7 +257,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         env: body.env.clone(),
         compose: body.compose.clone().unwrap_or_default(),
         staff_only: body.staff_only.clone(),
-        databases: database.map(|it| vec![it]),
+        databases: database.map(|database| vec![database]),
         shared: body.shared.as_ref().map(shared),
         routes: Some(body.routes.clone()).filter(|all| !all.is_empty()),
         ..Settings::default()

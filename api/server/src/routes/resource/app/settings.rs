@@ -58,8 +58,8 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     const DOMAINS_MAX: usize = 64;
     let given = given
         .split(',')
-        .map(|it| it.trim().trim_matches('.').to_ascii_lowercase())
-        .filter(|it| !it.is_empty());
+        .map(|domain| domain.trim().trim_matches('.').to_ascii_lowercase())
+        .filter(|domain| !domain.is_empty());
     let domains: Vec<String> =
         std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
     let mut invalid = Invalid::default();
@@ -96,7 +96,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     settings.https_port = body.https_port.unwrap_or(settings.https_port);
     if let Some(proxies) = &body.trusted_proxies {
         settings.trusted_proxies = super::ranges("trusted_proxies", proxies, &mut invalid);
-        let is_limited = settings.trusted_proxies.iter().all(|it| it.prefix() > 0);
+        let is_limited = settings.trusted_proxies.iter().all(|proxy| proxy.prefix() > 0);
         invalid.check(
             is_limited,
             "trusted_proxies",
@@ -138,7 +138,8 @@ fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<
     }
     let address: Ipv4Addr =
         text.parse().map_err(|_| format!("{text:?} is not an IPv4 address, auto or none"))?;
-    let external = state.each::<ExternalNetwork>().find(|(_, it)| it.range.contains(address.into()));
+    let external =
+        state.each::<ExternalNetwork>().find(|(_, network)| network.range.contains(address.into()));
     let (external, _) = external
         .ok_or_else(|| format!("{address} is in no external network: scpctl external-network list"))?;
     settings.address = Some((external.id, address));
@@ -161,14 +162,16 @@ fn mail_address(text: &str) -> Result<String, String> {
 
 fn url(text: &str, schemes: &[&str]) -> Result<String, String> {
     let text = LoginUrl::read(text).escaped().map_err(|error| error.to_string())?;
-    let is_url = schemes.iter().any(|it| text.starts_with(it)) && text.bytes().all(|c| c.is_ascii_graphic());
+    let is_url =
+        schemes.iter().any(|scheme| text.starts_with(scheme)) && text.bytes().all(|c| c.is_ascii_graphic());
     if is_url { Ok(text) } else { Err(format!("is a URL that begins with {}", schemes.join(" or "))) }
 }
 
 fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
     let before = settings.mail.take();
-    let sender = optional(body.mail_sender.as_deref(), before.as_ref().map(|it| it.sender.as_str()));
-    let Some(relay) = optional(body.mail_relay.as_deref(), before.as_ref().map(|it| it.url.as_str())) else {
+    let sender = optional(body.mail_sender.as_deref(), before.as_ref().map(|mail| mail.sender.as_str()));
+    let Some(relay) = optional(body.mail_relay.as_deref(), before.as_ref().map(|mail| mail.url.as_str()))
+    else {
         let has_options =
             body.mail_oauth.is_some() || body.mail_ca.is_some() || body.mail_rewrite_from.is_some();
         invalid.check(!has_options, "mail_relay", "is needed for the other settings of mail");
@@ -178,7 +181,8 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
             "is needed for a sender",
         );
     };
-    let sender = sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|it| mail_address(&it));
+    let sender =
+        sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|sender| mail_address(&sender));
     let (url, sender) =
         (invalid.take("mail_relay", alert::relay(&relay)), invalid.take("mail_sender", sender));
     settings.mail = url.zip(sender).map(|(url, sender)| MailRelay::new(url, sender));
@@ -203,7 +207,7 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
             _ => return invalid.add("registries", "there are pypi, npm, composer and debian"),
         };
         *registry = optional(Some(text), None)
-            .and_then(|it| invalid.take("registries", url(&it, &["https://", "http://"])));
+            .and_then(|text| invalid.take("registries", url(&text, &["https://", "http://"])));
     }
     for name in &body.remove_runtimes {
         let root = Name::new(name).ok().and_then(|name| settings.roots.remove(&name));

@@ -88,7 +88,8 @@ pub(crate) async fn stage_package(
     let compose = v1::ComposeOptions { file: about.compose_file, ..Default::default() };
     let flags = Box::new(Settings { name, compose, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
-    let apps = apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|it| (it.name, it.spec));
+    let apps =
+        apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|app| (app.name, app.spec));
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
     let analysed =
         response(shared.staging.read(Some(project), job, Some(&file), None).await?, &call.state, project)?;
@@ -100,8 +101,8 @@ pub(crate) async fn stage_package(
     call.step().commit(record).await?;
     // Image ids sort by creation time, so this list has the oldest archive first.
     let earlier: Vec<ImageId> = (call.state.compute.images.values())
-        .filter(|it| is_staged(it) && it.project == project && it.uploaded_by == user_of(&call))
-        .map(|it| it.id)
+        .filter(|image| is_staged(image) && image.project == project && image.uploaded_by == user_of(&call))
+        .map(|image| image.id)
         .collect();
     for old in earlier.into_iter().rev().skip(OF_ONE_USER_MAX - 1) {
         remove(&call, &old.to_string()).await;
@@ -122,7 +123,8 @@ fn is_staged(image: &Image) -> bool {
 /// Finds one of the caller's staged archives; other users' archives are not found. Below format level 4 the
 /// uploader is not recorded, so another user's archive is rejected only when its decryption fails.
 fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
-    let found = call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|it| is_staged(it))?;
+    let found =
+        call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|image| is_staged(image))?;
     let is_own = match found.uploaded_by {
         None => call.allowed(Action::ResourceManage, Scope::Project(found.project)),
         user => user == user_of(call),
@@ -142,7 +144,7 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
     staging::may_be_on(&call.state, call.cluster().node(), archive.project, id)?;
     let mut bytes = files::read(call, archive, 0).await?;
     let first = bytes.try_next().await.map_err(|error| missing().reason(error.to_string()))?;
-    let mut first = first.filter(|it| it.len() > FILE_NAME_BYTES_MAX).ok_or_else(missing)?;
+    let mut first = first.filter(|chunk| chunk.len() > FILE_NAME_BYTES_MAX).ok_or_else(missing)?;
     let file_name =
         String::from_utf8_lossy(&first.split_to(FILE_NAME_BYTES_MAX)).trim_end_matches('\0').to_owned();
     let bytes: ByteStream = Box::pin(stream::iter([io::Result::Ok(first)]).chain(bytes));
@@ -181,7 +183,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
     let Analysis { name, files, unpacked_bytes, advice, plan, sources, warnings, dumps } = analysis;
     let existing = name.as_ref().and_then(|name| find::<App>(state, project, name));
     let plan = plan.and_then(|mut plan| {
-        match plan.select_version(existing.as_ref().map(|it| &it.spec), &view::app_settings(state)) {
+        match plan.select_version(existing.as_ref().map(|app| &app.spec), &view::app_settings(state)) {
             Ok(()) => Ok(plan),
             Err(refusal) => Err(format!("{}; {}", refusal.what, refusal.remedy)),
         }
@@ -197,7 +199,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
         project: project_reference(state, project),
         expires_at: state.time.into(),
         name,
-        existing: existing.map(|it| v1::Reference { id: it.id, name: it.name }),
+        existing: existing.map(|app| v1::Reference { id: app.id, name: app.name }),
         files,
         unpacked_bytes,
         advice: serde_json::from_value(advice).map_err(|error| internal(&error.to_string()))?,
@@ -211,14 +213,14 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
 fn settings(plan: Plan, sources: Vec<String>) -> v1::PackageSettings {
     let Plan { settings, program, changes, mode, .. } = plan;
     let (min_instances, max_instances) = push::bounds(settings.instances);
-    let word = |it: scp_package::Database| {
-        it.name.map(|name| name.to_string()).or(it.engine.map(|engine| engine.word().to_owned()))
+    let word = |database: scp_package::Database| {
+        database.name.map(|name| name.to_string()).or(database.engine.map(|engine| engine.word().to_owned()))
     };
     v1::PackageSettings {
         program,
         sources,
         databases: settings.databases.into_iter().flatten().filter_map(word).collect(),
-        shared: settings.shared.into_iter().flatten().map(|it| it.path).collect(),
+        shared: settings.shared.into_iter().flatten().map(|directory| directory.path).collect(),
         persistent: mode != push::Mode::Disposable,
         env: settings.env.into_keys().collect(),
         routes: settings.routes.unwrap_or_default(),

@@ -33,7 +33,7 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
     }
     for file in encoded {
         let bytes = BASE64.decode(file.as_bytes()).map_err(|_| "a file is not in Base64")?;
-        let text = scp_client::input::text::decode(&bytes).ok().filter(|it| it.contains("-----BEGIN"));
+        let text = scp_client::input::text::decode(&bytes).ok().filter(|text| text.contains("-----BEGIN"));
         if let Some(text) = text {
             if text.contains("PRIVATE KEY") {
                 key += &text;
@@ -44,8 +44,8 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
                 return Err("a PFX file has its own key: upload no other".into());
             }
             let archive = open_pfx(&bytes, password.as_deref())?;
-            chain.extend(archive.certs.iter().map(|it| pem("CERTIFICATE", it.cert.as_der())));
-            key.extend(archive.keys.iter().map(|it| pem("PRIVATE KEY", it.key.as_der())));
+            chain.extend(archive.certs.iter().map(|cert| pem("CERTIFICATE", cert.cert.as_der())));
+            key.extend(archive.keys.iter().map(|key| pem("PRIVATE KEY", key.key.as_der())));
         } else if x509_parser::parse_x509_certificate(&bytes).is_ok() {
             chain += &pem("CERTIFICATE", &bytes);
         } else {
@@ -63,7 +63,7 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
 /// Whether the bytes are a PFX file: a SEQUENCE with a long or indefinite length that starts with version 3.
 fn is_pfx(bytes: &[u8]) -> bool {
     let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
-    rest.get(usize::from(length - 0x80)..).is_some_and(|it| it.starts_with(&[2, 1, 3]))
+    rest.get(usize::from(length - 0x80)..).is_some_and(|bytes| bytes.starts_with(&[2, 1, 3]))
 }
 
 fn open_pfx(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12Archive, String> {

@@ -11,7 +11,7 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
     let found = call.find_resource(Kind::Database, &login.name, None)?;
     let (name, Spec::Database(database)) = (&found.name, &found.spec) else { return Ok(()) };
     let user = match &login.user {
-        Some(user) => database.users.iter().find(|(it, _)| it.as_str() == user.as_str()),
+        Some(user) => database.users.iter().find(|(listed, _)| listed.as_str() == user.as_str()),
         None => database.users.get_key_value(name).or_else(|| database.users.iter().next()),
     };
     match user.zip(login.password.as_deref()) {

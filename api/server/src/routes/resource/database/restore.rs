@@ -33,7 +33,9 @@ pub(super) fn source<'a>(
         return Err(format!("{text} is {}", source.engine.product()));
     }
     match (backup.full_at, aside) {
-        (Timestamp(0), _) if source.former_versions.last().is_none_or(|it| it.until < source.restored_at) => {
+        (Timestamp(0), _)
+            if source.former_versions.last().is_none_or(|former| former.until < source.restored_at) =>
+        {
             Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
         }
         (_, Some(_)) if to.is_some() => {
@@ -60,11 +62,11 @@ pub(super) fn source<'a>(
             // Until an upgraded database has its first full backup, the latest restorable time is from before
             // the upgrade.
             let is_new = !source.period().contains(backup.full_at) || backup.full_at == Timestamp(0);
-            let last = source.former_versions.last().filter(|_| is_new).map(|it| it.until);
+            let last = source.former_versions.last().filter(|_| is_new).map(|former| former.until);
             let period = to
                 .or(aside)
                 .or(last)
-                .and_then(|at| periods.find(|it| it.contains(at)))
+                .and_then(|at| periods.find(|period| period.contains(at)))
                 .unwrap_or(source.period());
             let (secret, encryption) = (source.secret, source.encryption);
             Ok((source, Restore { of, secret, to, aside, encryption, period, at_least: Timestamp(0) }))
@@ -75,12 +77,12 @@ pub(super) fn source<'a>(
 /// The time that a restore into the database `id` must reach. See [`Restore::at_least`].
 pub(super) fn at_least(state: &State, id: ResourceId, from: &Restore, now: Timestamp) -> Timestamp {
     // A retry must have the same spec as the first request.
-    if let Some(first) = state.spec_of::<Database>(id).and_then(|it| it.from.as_ref()) {
+    if let Some(first) = state.spec_of::<Database>(id).and_then(|database| database.from.as_ref()) {
         return first.at_least;
     }
     let is_latest = from.to.or(from.aside).or(from.period.until).is_none();
     let is_up = |node| state.nodes.get(&node).is_some_and(|node| node.is_up());
-    let will_archive = state.storage.databases.get(&from.of).is_some_and(|it| can_archive(it, is_up));
+    let will_archive = state.storage.databases.get(&from.of).is_some_and(|status| can_archive(status, is_up));
     if is_latest && will_archive && state.level >= Level::FOURTH { now } else { Timestamp(0) }
 }
 
@@ -93,7 +95,7 @@ fn can_archive(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> bool 
             || member.phase == MemberPhase::Following
     };
     let mut working =
-        status.members.iter().filter(|(node, it)| is_up(**node) && it.phase != MemberPhase::Failing);
+        status.members.iter().filter(|(node, member)| is_up(**node) && member.phase != MemberPhase::Failing);
     !status.is_dormant && working.any(|(node, member)| has_latest_commits(*node, member))
 }
 

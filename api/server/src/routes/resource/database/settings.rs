@@ -31,7 +31,9 @@ pub(crate) async fn list_database_settings(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let found = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
-    call.ok(&shown_as::<Database>(&call.state, found).map(|it| it.spec.all_settings()).unwrap_or_default())
+    call.ok(&shown_as::<Database>(&call.state, found)
+        .map(|database| database.spec.all_settings())
+        .unwrap_or_default())
 }
 
 pub(super) fn change(
@@ -53,9 +55,9 @@ pub(super) fn change(
         let Some(setting) = invalid.take(&field, find(database, name)) else { continue };
         database.settings.remove(setting.name);
         let value = value.as_ref().map(|text| parse(setting, text, database.resources.memory_mib));
-        database
-            .settings
-            .extend(value.and_then(|it| invalid.take(&field, it)).map(|it| (setting.name.into(), it)));
+        database.settings.extend(
+            value.and_then(|value| invalid.take(&field, value)).map(|value| (setting.name.into(), value)),
+        );
     }
     check_memory(database, invalid);
 }

@@ -31,7 +31,7 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
         None => state.default_recipe(software),
         Some(stated) => engine.recipe(stated),
     };
-    let offered = || software.recipes().map(|it| it.version).collect::<Vec<_>>().join(" and ");
+    let offered = || software.recipes().map(|recipe| recipe.version).collect::<Vec<_>>().join(" and ");
     let recipe =
         recipe.ok_or_else(|| format!("{} is offered in the versions {}", engine.product(), offered()))?;
     Ok((Some(recipe) != software.original()).then(|| recipe.version.to_owned()))
@@ -39,8 +39,8 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
 
 pub(super) fn later_versions(database: &Database) -> Vec<String> {
     let present = database.recipe();
-    let later = present.software.recipes().skip_while(|it| it.version != present.version).skip(1);
-    later.map(|it| it.version.to_owned()).collect()
+    let later = present.software.recipes().skip_while(|recipe| recipe.version != present.version).skip(1);
+    later.map(|recipe| recipe.version.to_owned()).collect()
 }
 
 pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
@@ -59,7 +59,7 @@ pub(super) fn awaited(
     database: &Database,
     status: &DatabaseStatus,
 ) -> Option<&'static Recipe> {
-    let target = status.upgrade_in_progress().and_then(|it| database.engine.recipe(&it.to));
+    let target = status.upgrade_in_progress().and_then(|upgrade| database.engine.recipe(&upgrade.to));
     let recipe =
         target.or_else(|| (status.members.len() < database.members.into()).then(|| database.recipe()))?;
     let root = recipe.into();

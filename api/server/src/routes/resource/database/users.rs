@@ -28,7 +28,8 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
         Engine::Postgres => {
             // Reuse the other verifier's salt, because SCRAM sends the client a single salt before the server
             // knows which of the two passwords the client has.
-            let salt = beside.and_then(|it| BASE64.decode(it.split(['$', ':']).nth(2)?.as_bytes()).ok());
+            let salt =
+                beside.and_then(|verifier| BASE64.decode(verifier.split(['$', ':']).nth(2)?.as_bytes()).ok());
             scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
         }
         // All MySQL clients support this hash. It is fast to brute-force, which is why the passwords are
@@ -39,7 +40,8 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
 
 /// Whether the database's proxy would accept this password of a user.
 pub(super) fn accepts(engine: Engine, stored: &str, password: &str) -> bool {
-    verifiers(stored).any(|known| verifier(engine, password, Some(known)).is_ok_and(|it| it == known))
+    verifiers(stored)
+        .any(|known| verifier(engine, password, Some(known)).is_ok_and(|verifier| verifier == known))
 }
 
 /// Computes a SCRAM verifier (RFC 5802). The function in `postgres-protocol` takes no salt.
@@ -48,7 +50,7 @@ fn scram(password: &str, salt: &[u8]) -> String {
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut salted);
     let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
     let (stored, server) = (digest::digest(&digest::SHA256, key(b"Client Key").as_ref()), key(b"Server Key"));
-    let [salt, stored, server] = [salt, stored.as_ref(), server.as_ref()].map(|it| BASE64.encode(it));
+    let [salt, stored, server] = [salt, stored.as_ref(), server.as_ref()].map(|bytes| BASE64.encode(bytes));
     format!("SCRAM-SHA-256${ROUNDS}:{salt}${stored}:{server}")
 }
 

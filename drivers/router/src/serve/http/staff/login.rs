@@ -78,7 +78,8 @@ impl<'a> Attempt<'a> {
         let (table, target) = (visit.client.server.table(), field(query, "to"));
         let path = target.split('?').next().unwrap_or_default();
         let route = table.route(&field(query, "host"), path).cloned().ok_or(Failure::NoDestination)?;
-        let access = route.access.clone().filter(|it| !it.groups.is_empty()).ok_or(Failure::NoDestination)?;
+        let access =
+            route.access.clone().filter(|access| !access.groups.is_empty()).ok_or(Failure::NoDestination)?;
         if !access.admits_address(visit.visitor.address) {
             return Err(Failure::ForeignNetwork);
         }

@@ -208,7 +208,7 @@ impl Visit<'_> {
     fn start_login(&self) -> Result<Response<Content>, Failure> {
         // Reuse an existing state cookie, because logins in progress in other tabs are bound to it.
         let cookie = self.cookie(STATE_COOKIE).map_or_else(random_text, Ok)?;
-        let target = self.head.uri.path_and_query().map_or("/", |it| it.as_str());
+        let target = self.head.uri.path_and_query().map_or("/", |path| path.as_str());
         let query =
             encode(&[("host", &*self.host.name), ("to", target), ("state", state_of(&cookie).as_str())]);
         Ok(with_cookie(pages::see_other(self.login_url(&format!("/?{query}"))?), STATE_COOKIE, &cookie))
@@ -216,7 +216,7 @@ impl Visit<'_> {
 
     async fn redeem_ticket(&self, route: &Route, access: &AccessRule) -> Result<Response<Content>, Failure> {
         let sessions = &self.client.server.sessions;
-        let target = Some(field(self.query(), "to")).filter(|it| it.starts_with('/'));
+        let target = Some(field(self.query(), "to")).filter(|target| target.starts_with('/'));
         let response = pages::see_other(self.url(&route.host, target.as_deref().unwrap_or("/")));
         // Without the state cookie, just redirect. The target then starts a new login, so that a bookmarked
         // login page works.
@@ -265,7 +265,7 @@ impl Visit<'_> {
     }
 
     fn cookie(&self, name: &str) -> Option<String> {
-        headers::cookie(&self.head.headers, name).filter(|it| !it.is_empty()).map(str::to_owned)
+        headers::cookie(&self.head.headers, name).filter(|cookie| !cookie.is_empty()).map(str::to_owned)
     }
 
     /// Reads what [`with_pass`] has stored.
@@ -302,7 +302,7 @@ pub(super) fn forbid_shared_caching(headers: &mut HeaderMap) {
         matches!(directive.as_str(), "public" | "private") || directive.starts_with("s-maxage")
     };
     let mut directives = vec!["private"];
-    directives.extend(headers::tokens(headers, &header::CACHE_CONTROL).filter(|it| !is_replaced(it)));
+    directives.extend(headers::tokens(headers, &header::CACHE_CONTROL).filter(|token| !is_replaced(token)));
     let value = HeaderValue::try_from(directives.join(", ")).expect("it consists of parts of header values");
     headers.insert(header::CACHE_CONTROL, value);
 }

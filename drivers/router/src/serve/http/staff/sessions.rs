@@ -97,7 +97,7 @@ impl Sessions {
 
     fn cached(self: &Arc<Self>, pass: &Pass) -> Option<Arc<Login>> {
         let mut cache = lock(&self.cache);
-        let cached = cache.get_mut(pass).filter(|it| it.is_valid())?;
+        let cached = cache.get_mut(pass).filter(|cached| cached.is_valid())?;
         if cached.attempted_at.elapsed() >= self.recheck_interval {
             cached.attempted_at = Instant::now();
             tokio::spawn(self.clone().refresh(pass.clone()));
@@ -125,7 +125,7 @@ impl Sessions {
     pub(super) fn remember(&self, pass: Pass, login: Arc<Login>) {
         let (mut cache, now) = (lock(&self.cache), Instant::now());
         if cache.len() >= cache.capacity().min(CACHED_MAX) {
-            cache.retain(|_, it| it.is_valid());
+            cache.retain(|_, cached| cached.is_valid());
         }
         if cache.len() < CACHED_MAX || cache.contains_key(&pass) {
             cache.insert(pass, Cached { login, verified_at: now, attempted_at: now });

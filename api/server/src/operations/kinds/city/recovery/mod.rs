@@ -90,9 +90,9 @@ impl Steps for CityRecoverySteps {
     async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         run.call.may(Action::BackupManage, Scope::City)?;
         let choice = Self::parameters(run, work)?;
-        let saved = run.record().and_then(|it| it.checkpoints.get(FAILED));
+        let saved = run.record().and_then(|record| record.checkpoints.get(FAILED));
         let failed: Vec<(Subject, String)> =
-            saved.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+            saved.and_then(|checkpoint| serde_json::from_str(checkpoint).ok()).unwrap_or_default();
         let mut recovery = Recovery {
             run,
             choice,
@@ -109,8 +109,8 @@ impl Steps for CityRecoverySteps {
 
 /// Shows why the operation waits, instead of its progress.
 fn show_wait(run: &Run, reason: String) {
-    run.live.send_modify(|it| {
-        (it.report.waiting_for, it.progress) = (Some(reason), OperationProgress::default())
+    run.live.send_modify(|live| {
+        (live.report.waiting_for, live.progress) = (Some(reason), OperationProgress::default())
     });
 }
 
@@ -121,8 +121,8 @@ fn total_bytes(state: &State, plan: &[LostObject]) -> u64 {
         (RecoverySource::Backup(_), Subject::Image(id)) => {
             Some(state.compute.images.get(&id)?.content.size_bytes)
         }
-        (RecoverySource::Backup(it), _) => {
-            counted.insert(it.entry.snapshot).then_some(it.entry.backup.data_bytes)
+        (RecoverySource::Backup(source), _) => {
+            counted.insert(source.entry.snapshot).then_some(source.entry.backup.data_bytes)
         }
         _ => None,
     });
@@ -135,13 +135,15 @@ impl Recovery<'_> {
         loop {
             renew(self.run).await?;
             let mut plan = self.run.call.state.recovery_plan(&self.choice);
-            plan.retain(|it| !self.failed.contains_key(&it.subject) && !self.done.contains(&it.subject));
+            plan.retain(|lost| {
+                !self.failed.contains_key(&lost.subject) && !self.done.contains(&lost.subject)
+            });
             let round = self.round(&plan).await;
             if round.has_progress {
                 idle = Duration::ZERO;
                 continue;
             }
-            let is_eager = self.run.record().is_some_and(|it| it.attempts <= EAGER_ATTEMPTS);
+            let is_eager = self.run.record().is_some_and(|record| record.attempts <= EAGER_ATTEMPTS);
             if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
                 return self.hand_over(node).await;
             }
@@ -149,8 +151,9 @@ impl Recovery<'_> {
             // That lets new backups of the restored services start, even while other objects still wait.
             let pending = self.run.call.state.backups.lineage.recovery.clone();
             let is_unlisted = |key: &RepositoryKey| Some(&key.target) == pending.as_ref();
-            let is_early =
-                plan.iter().any(|it| matches!(&it.source, RecoverySource::Unlisted(key) if is_unlisted(key)));
+            let is_early = plan
+                .iter()
+                .any(|lost| matches!(&lost.source, RecoverySource::Unlisted(key) if is_unlisted(key)));
             if let Some(target) = pending.filter(|_| !is_early) {
                 let end = ChangeTarget { target, change: TargetChange::EndRecovery };
                 self.run.commit(Command::ChangeTarget(Box::new(end))).await?;
@@ -166,7 +169,7 @@ impl Recovery<'_> {
     }
 
     async fn round(&mut self, plan: &[LostObject]) -> Round {
-        self.postponed.retain(|subject, _| plan.iter().any(|it| it.subject == *subject));
+        self.postponed.retain(|subject, _| plan.iter().any(|lost| lost.subject == *subject));
         let mut round = Round::default();
         let total = self.run.live.borrow().progress.done_bytes + total_bytes(&self.run.call.state, plan);
         for object in plan {
@@ -213,7 +216,7 @@ impl Recovery<'_> {
             }
             RecoverySource::Backup(backup) => {
                 let (key, here) = (&backup.repository, self.run.call.cluster().node());
-                let may_read = state.backup_nodes(key, now).iter().any(|it| it.id == here);
+                let may_read = state.backup_nodes(key, now).iter().any(|node| node.id == here);
                 if may_read {
                     return self.restore(object.subject, backup, total_bytes).await;
                 }
@@ -230,7 +233,7 @@ impl Recovery<'_> {
         }
         self.run
             .live
-            .send_modify(|it| (it.report.waiting_for, it.progress.total_bytes) = (None, total_bytes));
+            .send_modify(|live| (live.report.waiting_for, live.progress.total_bytes) = (None, total_bytes));
         let restored = Box::pin(self.reader.restore(self.run, subject, backup, &self.choice)).await;
         let Err(problem) = restored else { return Outcome::Done };
         self.reader = Reader::default();

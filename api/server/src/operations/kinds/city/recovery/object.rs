@@ -80,9 +80,13 @@ impl Reader {
     /// Restores a lost image from any backup that has it, since its digest verifies the contents.
     async fn restore_image(&mut self, run: &Run, id: ImageId, key: &RepositoryKey) -> Result<(), Problem> {
         let state = &run.call.state;
-        let Some(image) = state.compute.images.get(&id).filter(|it| it.is_lost()) else { return Ok(()) };
-        let mut entries =
-            state.backup_history(key).map(|it| it.entries(key.owner()).to_vec()).unwrap_or_default();
+        let Some(image) = state.compute.images.get(&id).filter(|image| image.is_lost()) else {
+            return Ok(());
+        };
+        let mut entries = state
+            .backup_history(key)
+            .map(|history| history.entries(key.owner()).to_vec())
+            .unwrap_or_default();
         let mut problem = Problem::new(Code::Failed, format!("no backup in {} has it", key.target));
         while let Some(entry) = entries.pop() {
             match self.open(run, key, entry).await {
@@ -127,15 +131,19 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
             None => data::fill_volume(run, source, id, id).await,
         };
     // Make running out of space a permanent failure, because a retry would fill up the disk again.
-    filled.map_err(|it| {
-        if it.code == Code::NoRoom.text() { Problem::new(Code::Failed, report::text(&it)) } else { it }
+    filled.map_err(|error| {
+        if error.code == Code::NoRoom.text() {
+            Problem::new(Code::Failed, report::text(&error))
+        } else {
+            error
+        }
     })
 }
 
 fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Result<(), Problem> {
     let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
     let Some((database, status)) = known.filter(|it| it.1.is_lost()) else { return Ok(()) };
-    if choice.from.is_none() && status.backup.holders.iter().any(|it| state.nodes.contains_key(it)) {
+    if choice.from.is_none() && status.backup.holders.iter().any(|holder| state.nodes.contains_key(holder)) {
         let why = "the servers still have backups of it, which may be newer; `db restore` uses them, and --from ignores them";
         return Err(Problem::new(Code::WrongState, why));
     }

@@ -30,8 +30,9 @@ const NOTES_MAX: usize = 60;
 
 /// A subject's display name, for example `share files of project shop`.
 pub(super) fn title(state: &State, subject: Subject) -> String {
-    let own = state.saved_object(subject).map(|it| format!("{} {}", it.kind.word(), it.name));
-    let project = state.project_of(subject).map(|it| format!(" of {}", state.title(Subject::Project(it))));
+    let own = state.saved_object(subject).map(|object| format!("{} {}", object.kind.word(), object.name));
+    let project =
+        state.project_of(subject).map(|project| format!(" of {}", state.title(Subject::Project(project))));
     own.unwrap_or_else(|| state.title(subject)) + &project.unwrap_or_default()
 }
 
@@ -48,13 +49,13 @@ pub(super) fn unreachable(state: &State, key: &RepositoryKey, now: Timestamp) ->
     {
         return format!("waiting for a new treaty with {city} that allows backups: scpctl federate list");
     }
-    if state.nodes_up().any(|it| target.is_reached_by(it.id)) {
+    if state.nodes_up().any(|node| target.is_reached_by(node.id)) {
         let project = state.title(key.owner());
         return format!(
             "waiting for a server that reaches {name}, and that the residency rules of {project} allow"
         );
     }
-    match target.reach.values().filter_map(|it| it.fault.as_ref()).max_by_key(|it| it.kind) {
+    match target.reach.values().filter_map(|reach| reach.fault.as_ref()).max_by_key(|fault| fault.kind) {
         Some(fault) => format!("waiting for {name}, which no server reaches: {}", fault.why),
         None => format!("connecting to {name}"),
     }
@@ -102,13 +103,13 @@ pub(super) async fn conclude(
         // A lost runtime image needs no restore: the city rebuilds it when a service needs it.
         let image =
             if let Subject::Image(id) = object.subject { state.compute.images.get(&id) } else { None };
-        if !image.is_some_and(|it| it.is_built_root()) {
-            let why = failed.get(&object.subject).filter(|it| !it.is_empty()).map(|it| format!(": {it}"));
+        if !image.is_some_and(|image| image.is_built_root()) {
+            let why = failed.get(&object.subject).filter(|why| !why.is_empty()).map(|why| format!(": {why}"));
             lines.push(format!("{} is lost{}", title(&state, object.subject), why.unwrap_or_default()));
         }
     }
     let (lost, mut services) = (lines.len(), state.recovered_services());
-    services.retain(|it| lost == 0 || !state.lacks_data(*it));
+    services.retain(|service| lost == 0 || !state.lacks_data(*service));
     let silent = await_services(run, services).await?;
     note_the_rest(run);
     if lost == 0 && silent.is_empty() {
@@ -143,7 +144,9 @@ fn note_the_rest(run: &Run) {
         .values()
         .filter(|it| it.work.is(OperationKind::CityRecovery))
         .max_by_key(|it| it.ended_at);
-    if let Some(earlier) = earlier.filter(|it| is_silent && it.phase == OperationPhase::Succeeded) {
+    if let Some(earlier) =
+        earlier.filter(|operation| is_silent && operation.phase == OperationPhase::Succeeded)
+    {
         let report: OperationReport =
             workflow::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
         return report.notes.into_iter().for_each(|note| run.say(note));
@@ -151,19 +154,21 @@ fn note_the_rest(run: &Run) {
     if let Some(earlier) = earlier {
         run.say(format!("For what the previous recovery has restored: scpctl operation show {}", earlier.id));
     }
-    let rebuilt_at = state.backups.lineage.ancestors.last().map(|it| it.rebuilt_at);
-    for vm in state.compute.vms.values().filter(|it| Some(it.created_at) <= rebuilt_at) {
+    let rebuilt_at = state.backups.lineage.ancestors.last().map(|ancestor| ancestor.rebuilt_at);
+    for vm in state.compute.vms.values().filter(|vm| Some(vm.created_at) <= rebuilt_at) {
         if state.root_of(vm.id).is_none() && vm.spec.power == Power::Stopped {
             let title = title(state, Subject::Vm(vm.id));
             run.say(format!("warning: {title} is stopped: its disk was ephemeral, and has no backup"));
         }
     }
-    for (key, _) in state.backups.repositories.iter().filter(|(_, it)| it.status.damage.is_some()) {
+    for (key, _) in
+        state.backups.repositories.iter().filter(|(_, repository)| repository.status.damage.is_some())
+    {
         let (owner, target) = (state.title(key.owner()), &key.target);
         run.say(format!("warning: some backups of {owner} in {target} are damaged, perhaps the newest"));
     }
     for (id, name) in state.deleted_projects_with_backups() {
-        if state.backups.of_project(id).any(|(_, it)| it.status.sealed_password.is_some()) {
+        if state.backups.of_project(id).any(|(_, repository)| repository.status.sealed_password.is_some()) {
             run.say(format!(
                 "warning: the restored state lacks project {name}, which has backups: scpctl restore project {name}"
             ));

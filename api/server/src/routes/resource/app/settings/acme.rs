@@ -31,8 +31,9 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
             &body.acme_dns_server,
             &body.acme_dns_key,
         ];
-        let is_partial = texts.into_iter().flatten().chain(body.acme_names.values()).any(|it| !it.is_empty())
-            || body.acme_wildcard == Some(true);
+        let is_partial =
+            texts.into_iter().flatten().chain(body.acme_names.values()).any(|text| !text.is_empty())
+                || body.acme_wildcard == Some(true);
         return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
     };
     let Some(directory) = invalid.take("acme_directory", url(&directory, &["https://"])) else { return };
@@ -40,9 +41,9 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
     let root = optional(body.acme_root.as_deref(), before.root.as_deref());
     let is_same_ca = before.directory == directory;
-    let former_id = before.external_account.as_ref().map(|it| it.id.clone());
+    let former_id = before.external_account.as_ref().map(|account| account.id.clone());
     let external_account = external_account(before.external_account.filter(|_| is_same_ca), body, invalid);
-    let is_same_customer = external_account.as_ref().map(|it| &it.id) == former_id.as_ref();
+    let is_same_customer = external_account.as_ref().map(|account| &account.id) == former_id.as_ref();
     let account = before.account.filter(|_| is_same_ca && is_same_customer && before.contact == contact);
     let dns = dns_updates(before.dns, body, invalid);
 
@@ -71,7 +72,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
         None if !is_same_order => before.wildcard.and(order),
         None => before.wildcard,
     };
-    let has_server = dns.is_some() || body.acme_dns_server.as_ref().is_some_and(|it| !it.is_empty());
+    let has_server = dns.is_some() || body.acme_dns_server.as_ref().is_some_and(|server| !server.is_empty());
     invalid.check(
         wildcard.is_none() || has_server,
         "acme_dns_server",
@@ -93,7 +94,7 @@ fn external_account(
             Some(MacKey { id: id.into(), secret: invalid.take("acme_eab_key", secret)? })
         }
         (Some(id), None) => invalid
-            .take("acme_eab_key", before.filter(|it| it.id == id).ok_or("is needed with a key identifier")),
+            .take("acme_eab_key", before.filter(|key| key.id == id).ok_or("is needed with a key identifier")),
         (None, Some(_)) => invalid.take("acme_eab_id", Err("is needed with a key")),
     }
 }
@@ -107,11 +108,13 @@ fn dns_updates(
         (None, None) => return before,
         (Some(""), _) => return None,
         (Some(text), _) => dns_server(text).ok_or("is a host name or an address, with an optional port"),
-        (None, Some(_)) => before.as_ref().map(|it| (it.host.clone(), it.port)).ok_or("is needed with a key"),
+        (None, Some(_)) => {
+            before.as_ref().map(|updates| (updates.host.clone(), updates.port)).ok_or("is needed with a key")
+        }
     };
     let key = match &body.acme_dns_key {
         Some(text) => tsig_key(text).ok_or("is the output of tsig-keygen, or hmac-sha256:NAME:SECRET"),
-        None => before.map(|it| it.key).ok_or("is needed with a DNS server"),
+        None => before.map(|updates| updates.key).ok_or("is needed with a DNS server"),
     };
     let ((host, port), key) =
         invalid.take("acme_dns_server", server).zip(invalid.take("acme_dns_key", key))?;
@@ -119,7 +122,7 @@ fn dns_updates(
 }
 
 fn dns_server(text: &str) -> Option<(String, u16)> {
-    let bare = text.parse::<IpAddr>().map(|it| SocketAddr::new(it, DNS_PORT));
+    let bare = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, DNS_PORT));
     if let Ok(address) = bare.or_else(|_| text.parse::<SocketAddr>()) {
         return Some((address.ip().to_string(), address.port()));
     }
@@ -133,9 +136,9 @@ fn dns_server(text: &str) -> Option<(String, u16)> {
 
 /// Parses a TSIG key. Each part of the result is safe to use as one word in an `nsupdate` script.
 fn tsig_key(text: &str) -> Option<MacKey> {
-    let lines = text.lines().map(str::trim).filter(|it| !it.starts_with('#') && !it.starts_with("//"));
-    let words = lines.flat_map(|it| it.split([' ', '\t', '"', '{', '}', ';', ':']));
-    let words: Vec<&str> = words.filter(|it| !it.is_empty()).collect();
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#') && !line.starts_with("//"));
+    let words = lines.flat_map(|line| line.split([' ', '\t', '"', '{', '}', ';', ':']));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let (algorithm, name, secret) = match words[..] {
         ["key", name, "algorithm", algorithm, "secret", secret]
         | ["key", name, "secret", secret, "algorithm", algorithm]

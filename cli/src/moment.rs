@@ -77,7 +77,8 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
     }
     let read_at = |offset: Offset| {
         let base = now.with_time_zone(TimeZone::fixed(offset));
-        let parsed = parse_datetime::parse_datetime_at_date(base, text).ok().filter(|_| !text.is_empty());
+        let parsed =
+            if text.is_empty() { None } else { parse_datetime::parse_datetime_at_date(base, text).ok() };
         parsed.and_then(|it| it.into_zoned()).ok_or_else(|| format!("this is not a time; {EXAMPLES}"))
     };
     let offset = zone.to_offset(now.timestamp());

@@ -152,7 +152,7 @@ impl From<Problem> for Fault {
         let fields: Vec<_> =
             problem.invalid.iter().map(|invalid| format!("{}: {}", invalid.field, invalid.why)).collect();
         // Include the problem's remedy only for these statuses. Remedies for other statuses mention headers and routes of `/v1`.
-        let remedy = problem.remedy.as_ref().filter(|_| matches!(problem.status, 403 | 409 | 507));
+        let remedy = if matches!(problem.status, 403 | 409 | 507) { problem.remedy.as_ref() } else { None };
         let message = match (code, remedy) {
             (Some(Code::Failed), _) => problem.detail.clone(),
             (Some(Code::RouteUnknown | Code::MethodNotAllowed), _) => {

@@ -194,8 +194,8 @@ impl Page {
         let (is_full, is_limited) = (self.limit == Some(items.len()), self.limit.is_some());
         let has_previous = matches!(os.service, Service::Network | Service::LoadBalancer) && is_limited;
         let link = |item: &T, extra| link(os, field(item, "id").as_str()?, extra);
-        let next = items.last().filter(|_| is_full || is_limited && self.is_reverse);
-        let previous = items.first().filter(|_| has_previous && (is_full || !self.is_reverse));
+        let next = if is_full || is_limited && self.is_reverse { items.last() } else { None };
+        let previous = if has_previous && (is_full || !self.is_reverse) { items.first() } else { None };
         let (next, previous) = (
             next.and_then(|item| link(item, None)),
             previous.and_then(|item| link(item, Some(("page_reverse", "True")))),
@@ -252,7 +252,9 @@ impl Os {
 
 /// Keeps only these fields of a view, or all fields if none is named.
 pub(super) fn select(mut view: Value, fields: &[String]) -> Value {
-    if let Some(object) = view.as_object_mut().filter(|_| fields.iter().any(|field| !field.is_empty())) {
+    if let Some(object) = view.as_object_mut()
+        && fields.iter().any(|field| !field.is_empty())
+    {
         object.retain(|key, _| fields.contains(key));
     }
     view

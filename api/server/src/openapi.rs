@@ -146,12 +146,14 @@ fn conditions(operation: &mut Value, method: &str) {
 fn limits(schemas: &mut Value) {
     for (name, schema) in schemas.as_object_mut().into_iter().flatten() {
         let Some(fields) = schema.get_mut("properties").and_then(Value::as_object_mut) else { continue };
-        if let Some(field) = fields.get_mut("name").filter(|_| name.ends_with("Create")) {
+        if name.ends_with("Create")
+            && let Some(field) = fields.get_mut("name")
+        {
             field["pattern"] = NAME_PATTERN.into();
             field["maxLength"] = NAME_BYTES_MAX.into();
         }
-        if let Some(field) =
-            fields.get_mut("password").filter(|_| ["UserCreate", "PasswordSet"].contains(&name.as_str()))
+        if ["UserCreate", "PasswordSet"].contains(&name.as_str())
+            && let Some(field) = fields.get_mut("password")
         {
             field["minLength"] = PASSWORD_CHARS_MIN.into();
         }

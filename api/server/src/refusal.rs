@@ -333,7 +333,7 @@ fn project_name(state: &State, project: ProjectId) -> Option<String> {
 /// Builds the problem with the subject's name in place of its ID.
 fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
     let problem = Problem::from(rejection);
-    let name = state.name_of(subject).filter(|_| subject != Subject::City);
+    let name = if subject != Subject::City { state.name_of(subject) } else { None };
     let (id, Some(name)) = (subject.id(), name) else { return problem };
     let named = |text: String| text.replace(&id, name.as_str());
     Problem { detail: named(problem.detail), remedy: problem.remedy.map(named), ..problem }

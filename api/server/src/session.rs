@@ -80,7 +80,7 @@ fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option
 /// Masks a token's signature with the browser key. Returns `None` if the token is already masked, the request
 /// has no browser key, or some node may run a release that cannot unmask it.
 pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<String> {
-    toggle_mask(headers, token, '.', MASKED).filter(|_| level >= Level::FOURTH)
+    if level >= Level::FOURTH { toggle_mask(headers, token, '.', MASKED) } else { None }
 }
 
 /// Moves a browser key from the end of the query into its header. Event streams, WebSockets and links cannot set headers.

@@ -120,7 +120,9 @@ impl Throttle {
         if table.len() >= KEYS_MAX && !table.contains_key(&key) {
             table.retain(|_, failures| now - failures.last < self.forget);
             let oldest = table.iter().min_by_key(|(_, failures)| failures.last).map(|(key, _)| key.clone());
-            if let Some(oldest) = oldest.filter(|_| table.len() >= KEYS_MAX) {
+            if table.len() >= KEYS_MAX
+                && let Some(oldest) = oldest
+            {
                 table.remove(&oldest);
             }
         }

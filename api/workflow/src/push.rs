@@ -294,7 +294,7 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     if is_php_with_mysql && bind.user.is_some() && !client.app_settings().await?.checks_logins {
         bind.any_login.get_or_insert(true);
     }
-    let role = wanted.user.as_ref().filter(|_| bind.user.is_some());
+    let role = if bind.user.is_some() { wanted.user.as_ref() } else { None };
     role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
     let mut row_security = database.spec.row_security.clone();
     if let Some(change) = change {

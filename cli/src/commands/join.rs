@@ -96,7 +96,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 /// because the mesh has another port.
 pub fn mesh_address(text: &str) -> String {
     let found = address::read(text);
-    let port = found.port.filter(|_| !found.is_link);
+    let port = if found.is_link { None } else { found.port };
     Address { port, ..found }.with_port(MESH_PORT)
 }
 

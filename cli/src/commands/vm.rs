@@ -269,7 +269,9 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
         for vm in &vms {
             let goal = if vm.phase == v1::VmPhase::Deleting { wait::Goal::Gone } else { goal };
             let reached = wait::vm(app, client, &vm.id, goal).await?;
-            if let Some(message) = reached.and_then(|vm| vm.message).filter(|_| change != Change::Start) {
+            if change != Change::Start
+                && let Some(message) = reached.and_then(|vm| vm.message)
+            {
                 app.out.talk(format!("warning: VM {}: {message}", vm.name));
             }
         }

@@ -97,7 +97,10 @@ pub async fn protect(name: &str, is_protected: bool, app: &App) -> Result<()> {
 
 /// Whether the VM's root disk is a volume that was created with the VM. Such a volume is listed first.
 async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
-    let Some(first) = vm.volumes.first().filter(|_| !vm.has_boot_volume) else { return Ok(false) };
+    if vm.has_boot_volume {
+        return Ok(false);
+    }
+    let Some(first) = vm.volumes.first() else { return Ok(false) };
     Ok(client.get_resource::<v1::Volume>(&first.id, None).await?.spec.boots)
 }
 
@@ -138,8 +141,10 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         }
         app.out.talk(format!("VM {} is being deleted.{}", vm.name, deletion.remark(&vm.id)));
     }
-    for vm in vms.iter().filter(|_| app.global.wait) {
-        wait::vm(app, client, &vm.id, wait::Goal::Gone).await?;
+    if app.global.wait {
+        for vm in vms.iter() {
+            wait::vm(app, client, &vm.id, wait::Goal::Gone).await?;
+        }
     }
     Ok(())
 }

@@ -97,7 +97,7 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     let media =
         machine.disks.iter().map(|disk| disk.file.as_ref().map(|file| package.medium(file)).transpose());
     let media: Vec<Option<Medium>> = media.collect::<std::result::Result<_, _>>()?;
-    let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
+    let cd = if order.hardware.cdrom.is_none() { machine.cd.as_ref() } else { None };
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
     warn(order, &machine, app);
@@ -121,7 +121,9 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
         let Some(medium) = medium else { continue };
         let image = upload(medium, &format!("{}-disk{number}", machine.name), &digests, app).await?;
-        if let Some(why) = image.boot_obstacle.filter(|_| number == 1) {
+        if number == 1
+            && let Some(why) = image.boot_obstacle
+        {
             app.out
                 .talk(format!("warning: the first disk may not boot: {why}. --boot-disk selects another."));
         }
@@ -258,7 +260,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
         network: order.network.get(at).cloned(),
-        mac: machine.cards.get(at).and_then(|card| card.mac.clone()).filter(|_| !order.new_mac),
+        mac: if order.new_mac { None } else { machine.cards.get(at).and_then(|card| card.mac.clone()) },
         security_groups: Some(order.security_group.clone()).filter(|groups| !groups.is_empty()),
         ..Default::default()
     };

@@ -63,8 +63,10 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
     let made =
         follow(app, async |client| client.create_vm_snapshot(vm, app.within(vm).as_deref(), create).await)
             .await?;
-    for disk in made.disks.iter().filter(|_| app.global.wait) {
-        wait::replicated(app, client, &disk.image.id).await?;
+    if app.global.wait {
+        for disk in made.disks.iter() {
+            wait::replicated(app, client, &disk.image.id).await?;
+        }
     }
     if made.consistency == SnapshotConsistency::Crash {
         app.out.talk(

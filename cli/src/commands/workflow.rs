@@ -101,9 +101,10 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
     };
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
     // With `--stale`, run an export locally, because only that works without a quorum.
-    let Some(size_bytes) = size_bytes.filter(|_| !(app.global.stale && is_export(request))) else {
+    let Some(size_bytes) = size_bytes else { return Ok(false) };
+    if app.global.stale && is_export(request) {
         return Ok(false);
-    };
+    }
     if request.files().into_iter().any(|file| needs_postgres_17(&files::path_of(file))) {
         let runtimes = app.client().await?.app_settings().await?.runtimes;
         if !runtimes.iter().any(|runtime| runtime.name == "postgres17" && !runtime.nodes.is_empty()) {

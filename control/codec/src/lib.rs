@@ -118,7 +118,7 @@ fn checksum(version: u16, length: u32, payload: &[u8]) -> u32 {
 
 /// Builds the frame header for a payload that is sent or written separately, unchanged.
 pub fn header(version: u16, payload: &[u8]) -> Result<[u8; HEADER_BYTES], CodecError> {
-    let length = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= PAYLOAD_BYTES_MAX);
+    let length = if payload.len() <= PAYLOAD_BYTES_MAX { u32::try_from(payload.len()).ok() } else { None };
     let Some(length) = length else {
         return Err(CodecError::TooLong { length: payload.len(), limit: PAYLOAD_BYTES_MAX });
     };

@@ -84,7 +84,7 @@ impl Processor {
     /// Returns a copy without the fields that servers at format level `level` cannot read.
     #[must_use]
     pub fn readable_at(&self, level: Level) -> Self {
-        Self { machine: self.machine.filter(|_| level >= Level::FOURTH), ..self.clone() }
+        Self { machine: if level >= Level::FOURTH { self.machine } else { None }, ..self.clone() }
     }
 
     /// The guest CPU model that exposes this host processor unchanged.

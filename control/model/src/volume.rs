@@ -119,7 +119,7 @@ impl Volume {
     /// The base image from which the volume's replicas may read; `None` once the volume is flattened. The
     /// replicas of a [restored](VolumeStatus::restored_mib) volume do not need it.
     pub fn base_image(&self) -> Option<ImageId> {
-        self.image.filter(|_| self.flattening != Flattening::Done)
+        if self.flattening != Flattening::Done { self.image } else { None }
     }
 
     /// Whether the change from `before` to this discards the volume's contents.

@@ -288,7 +288,10 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn place(&self, board: &mut Board<'a>, release: u64, job: Job) -> Option<AppStep> {
-        let new = NewInstance::of(self.app, release, job).filter(|_| self.has_data(release))?;
+        let new = NewInstance::of(self.app, release, job)?;
+        if !self.has_data(release) {
+            return None;
+        }
         let node = self.node_for(board, new)?;
         board.take(node, new.needs(board));
         Some(AppStep::Place { release, job, node })

@@ -159,7 +159,10 @@ fn replacement(
     let node = |node: NodeId| round.state.nodes.get(&node);
     let is_there = |id: NodeId| node(id).is_some_and(|node| node.is_up()) && !round.is_suspected(id);
     let Some(primary) = status.primary else {
-        let former = status.former.filter(|_| status.is_planned)?;
+        if !status.is_planned {
+            return None;
+        }
+        let former = status.former?;
         let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
         return (is_late || !is_there(former)).then_some(false);
     };

@@ -220,7 +220,9 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let since = lasting(now.since_ms(placement.since));
         let phase = phase_word(vm.status.phase);
         let why = vm.status.message.as_deref().map_or_else(String::new, |why| format!(": {why}"));
-        if let Some((_, hold)) = hold_of(state, vm, now).filter(|_| feasible > 0) {
+        if feasible > 0
+            && let Some((_, hold)) = hold_of(state, vm, now)
+        {
             return format!("{name} is placed on {on}, which is down; its {hold}.");
         }
         return match node.is_some_and(|node| node.is_up()) {

@@ -30,7 +30,10 @@ pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Ve
 /// and only to a node where the next instance can run.
 pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
     let state = round.state;
-    let status = state.storage.volumes.get(&volume).filter(|_| !state.is_closed_by_restore(volume))?;
+    let status = state.storage.volumes.get(&volume)?;
+    if state.is_closed_by_restore(volume) {
+        return None;
+    }
     let can_serve = |node: &Node| {
         feasibility::obstacle_of_share_server(state, volume, node).is_none() && !round.is_suspected(node.id)
     };

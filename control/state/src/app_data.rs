@@ -135,7 +135,8 @@ impl State {
     /// Records in an application's shares and databases whose data they hold. Called before a resource
     /// changes or is deleted; does nothing for other kinds.
     pub(crate) fn record_last_app(&mut self, key: ResourceKey) {
-        let app = self.resources.get(&key).filter(|_| key.kind == Kind::App && self.level >= Level::FIFTH);
+        let app =
+            if key.kind == Kind::App && self.level >= Level::FIFTH { self.resources.get(&key) } else { None };
         let used = app.map(|app| app.spec.uses()).unwrap_or_default();
         for key in used.into_iter().filter(|key| matches!(key.kind, Kind::Volume | Kind::Database)) {
             let Some(data) = self.resources.get(&key) else { continue };

@@ -67,7 +67,7 @@ impl AppRecord<'_> {
                 of_compose_file.merge(logins);
             }
 
-            let found = self.status.logins.scans.get(&number).filter(|_| of_compose_file.is_empty());
+            let found = if of_compose_file.is_empty() { self.status.logins.scans.get(&number) } else { None };
             accepted.merge(found.map_or(&of_compose_file, |scan| &scan.stated));
         }
         accepted

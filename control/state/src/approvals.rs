@@ -222,7 +222,7 @@ impl State {
                     is_public(id) || !is_shared(id).is_empty()
                 }
                 RecordAccess { access: Access::Export, subject: Subject::Resource(key), ref abroad } => {
-                    let app = self.spec_of::<App>(key.id).filter(|_| key.kind == Kind::App);
+                    let app = if key.kind == Kind::App { self.spec_of::<App>(key.id) } else { None };
                     let published = app.and_then(|app| Some((app, app.publication.as_ref()?)));
                     published.is_some_and(|(app, publication)| {
                         abroad.is_some() || publication.package == app.template.package

@@ -41,7 +41,7 @@ pub fn takes_of_instance(template: &Template, job: Job) -> Resources {
 
 /// The share on whose server a job has to run.
 pub fn local_share_of(template: &Template, job: Job) -> Option<ResourceId> {
-    template.local_share().filter(|_| job != Job::Build)
+    if job != Job::Build { template.local_share() } else { None }
 }
 
 /// An application's spec together with its status.

@@ -176,7 +176,7 @@ pub fn obstacle_of_job(
 fn lack(state: &State, program: &Program, needs: Resources, node: &Node, room: Room) -> Option<Obstacle> {
     let has_root = state.archive_for(program).is_some();
     let runtime = if has_root { Runtime::Oci } else { program.runtime };
-    let buildable = program.root_spec().filter(|_| !has_root && state.level >= Level::FOURTH);
+    let buildable = if !has_root && state.level >= Level::FOURTH { program.root_spec() } else { None };
     match buildable {
         Some(root) if !node.app_support.serves(program) => return Some(no_root(node, &root)),
         _ if node.app_support.runtimes.contains_key(&runtime) => {}

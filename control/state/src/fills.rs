@@ -107,7 +107,10 @@ impl State {
         };
         let others = self.units_on(node.id).filter_map(|unit| {
             let Unit::Replica(other) = unit else { return None };
-            let status = self.storage.volumes.get(&other).filter(|_| other != volume)?;
+            if other == volume {
+                return None;
+            }
+            let status = self.storage.volumes.get(&other)?;
             status.replicas.get(&node.id).filter(|replica| replica.disk == disk).and(status.restored_mib)
         });
         size_mib.saturating_sub(others.sum())

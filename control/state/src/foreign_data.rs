@@ -136,7 +136,10 @@ impl State {
     /// Records a download as an outside copy for each other project whose data it contains. A snapshot counts
     /// as containing the data of its volume.
     pub(crate) fn list_foreign_export(&mut self, subject: Subject, place: &CopyPlace) {
-        let Some(project) = self.project_of(subject).filter(|_| self.level >= Level::FOURTH) else { return };
+        if self.level < Level::FOURTH {
+            return;
+        }
+        let Some(project) = self.project_of(subject) else { return };
         let volume = match subject {
             Subject::Image(id) => self.compute.images.get(&id).and_then(|image| image.source),
             _ => None,

@@ -74,7 +74,7 @@ impl State {
     pub(crate) fn volume_parts(&self, project: ProjectId, id: ResourceId, volume: &Volume) -> Vec<Part> {
         let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
         let deleted = || Some(self.resources.get(&ResourceKey { kind: Kind::Volume, id })?.deleted_vm()?.id);
-        let vm = volume.vm.or_else(deleted).filter(|_| volume.is_root);
+        let vm = if volume.is_root { volume.vm.or_else(deleted) } else { None };
         let of_vm = vm.and_then(|vm| self.class_of(Subject::Vm(vm)));
         let part = Part { project, class: own.or(of_vm) };
         std::iter::once(part).chain(volume.image.and_then(|image| self.image_part(image))).collect()
@@ -103,7 +103,7 @@ impl State {
 
         let owner = self.parts_of_volume(volume).first().map(|part| part.project);
         let is_own = self.compute.images.get(&image).is_some_and(|image| Some(image.project) == owner);
-        if let Some(class) = self.class_of_copy(volume).filter(|_| is_own) {
+        if is_own && let Some(class) = self.class_of_copy(volume) {
             self.residency.data_classes.insert(Subject::Image(image), class);
         }
     }

@@ -38,9 +38,10 @@ impl State {
         }
         let fence = if let Command::Amend(it) = command { it.fence } else { None };
         let command = unamended(command);
-        let Some((_, project)) = created(command).filter(|_| self.level >= Level::FOURTH) else {
+        if self.level < Level::FOURTH {
             return Ok(());
-        };
+        }
+        let Some((_, project)) = created(command) else { return Ok(()) };
         let (subject, retired) = (subject_of(command), &self.tenancy.retired_ids);
         let is_retired = match subject {
             _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,

@@ -52,7 +52,7 @@ struct RootUse<'a> {
 impl State {
     /// The archive of a root file system's newest revision; `None` if the city has none.
     pub fn root_archive(&self, root: &RootSpec) -> Option<ImageId> {
-        let added = self.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
+        let added = if root.packages.is_empty() { self.app_settings().roots.get(&root.name) } else { None };
         let built = || Some(self.apps.roots.get(root)?.revision?.archive);
         // Ignore an archive that is lost, as after the city was restored from a backup.
         let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|image| !image.is_lost());
@@ -132,7 +132,10 @@ impl State {
 
     /// Whether the city has to build this root file system, or keep its build up to date.
     fn is_city_built(&self, used: &RootUse<'_>, now: Timestamp) -> bool {
-        let Some(recipe) = used.root.recipe().filter(|_| self.level >= Level::FOURTH) else { return false };
+        if self.level < Level::FOURTH {
+            return false;
+        }
+        let Some(recipe) = used.root.recipe() else { return false };
         if used.root.packages.is_empty() && self.app_settings().roots.contains_key(&used.root.name) {
             return false;
         }
@@ -253,7 +256,10 @@ impl State {
         status: &DatabaseStatus,
         now: Timestamp,
     ) -> Option<UpdateObstacle> {
-        let newest = self.root_digest(&database.recipe().into()).filter(|_| !status.is_dormant)?;
+        if status.is_dormant {
+            return None;
+        }
+        let newest = self.root_digest(&database.recipe().into())?;
         let members: Vec<&Member> = self.nodes_up().filter_map(|node| status.members.get(&node.id)).collect();
         if members.iter().any(|member| member.health.refused_root == Some(newest)) {
             return Some(UpdateObstacle::Refused);

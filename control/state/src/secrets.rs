@@ -22,7 +22,7 @@ impl State {
         Some(match holder {
             SecretHolder::Resource(key) => {
                 let resource = self.resources.get(key)?;
-                let status = self.apps.statuses.get(&key.id).filter(|_| key.kind == Kind::App);
+                let status = if key.kind == Kind::App { self.apps.statuses.get(&key.id) } else { None };
                 let mut secrets = resource.secrets();
                 secrets.extend(status.into_iter().flat_map(|status| status.secrets()));
                 (secret::key_of(resource.project), secrets)

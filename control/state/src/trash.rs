@@ -26,7 +26,7 @@ pub struct TrashedCopy<'a> {
 impl State {
     /// How long a deletion in this project can be undone; 0 makes deletions final.
     pub fn trash_retention_s(&self, project: ProjectId) -> u64 {
-        let project = self.tenancy.projects.get(&project).filter(|_| self.level >= Level::THIRD);
+        let project = if self.level >= Level::THIRD { self.tenancy.projects.get(&project) } else { None };
         project.map_or(0, |project| project.trash_retention_s.unwrap_or(RETENTION_S))
     }
 

@@ -66,7 +66,10 @@ fn namespace(key: InstanceKey, service: &Name) -> String {
 
 /// The namespace and address of the service, or `None` if it runs in the instance's namespace.
 pub(crate) fn endpoint(order: &EnsureInstance) -> Option<(String, Ipv4Addr)> {
-    let own = order.service.as_ref().filter(|_| order.work == Work::Web)?;
+    if order.work != Work::Web {
+        return None;
+    }
+    let own = order.service.as_ref()?;
     let (host, _) = SERVICES.zip(order.program.services.keys()).find(|it| it.1 == own)?;
     Some((namespace(order.key, own), address(order, host)))
 }

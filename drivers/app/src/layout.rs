@@ -160,14 +160,15 @@ impl Spec {
 
     /// The name of the service that this supervisor runs, if it is a child of the instance's supervisor.
     pub(crate) fn member(&self) -> Option<&Name> {
-        self.order.service.as_ref().filter(|_| self.order.work == Work::Web)
+        if self.order.work == Work::Web { self.order.service.as_ref() } else { None }
     }
 
     /// The sandbox's host name. Each service has its own, as under Docker, because programs put it into lock
     /// files and announce it to their peers. The variable `HOSTNAME` selects one of the service's aliases.
     pub(crate) fn hostname(&self) -> &str {
         let order = &self.order;
-        let own = order.service.as_ref().zip(order.own_service()).filter(|_| order.program.is_composed());
+        let own =
+            if order.program.is_composed() { order.service.as_ref().zip(order.own_service()) } else { None };
         let Some((name, service)) = own else { return "sandbox" };
         let stated = order.env.get(&format!("{name}/HOSTNAME")).map(String::as_str);
         service.aliases.iter().find(|alias| Some(alias.as_str()) == stated).unwrap_or(name).as_str()

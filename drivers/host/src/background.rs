@@ -58,7 +58,10 @@ impl Budget {
     }
 
     fn charge(&self, bytes: u64, now: Duration) -> Duration {
-        let Some(rate) = self.rate().filter(|_| bytes > 0) else { return Duration::ZERO };
+        if bytes == 0 {
+            return Duration::ZERO;
+        }
+        let Some(rate) = self.rate() else { return Duration::ZERO };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let paid_at = Duration::from_micros(self.read(PAID_AT_OFFSET)).max(now) + cost;
         // If the write fails, these bytes are simply not charged.

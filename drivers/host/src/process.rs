@@ -42,7 +42,7 @@ fn began(pid: u32) -> Option<u64> {
     // Check the thread count too, because the main thread can be a zombie while other threads still hold the
     // process's files and locks.
     let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
-    started.parse().ok().filter(|_| !has_ended)
+    if has_ended { None } else { started.parse().ok() }
 }
 
 /// Starts a detached program, and records its identity in `file`. Only the program and arguments of `command`

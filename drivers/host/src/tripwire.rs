@@ -34,8 +34,10 @@ pub fn is_triggered(pid_file: &Path) -> bool {
     let queued = || {
         let pid = process::find(pid_file)?;
         let held = fs::read_link(format!("/proc/{}/fd/{HELD_FD}", pid.as_raw_nonzero())).ok()?;
-        let process =
-            pidfd_open(pid, PidfdFlags::empty()).ok().filter(|_| held == Path::new("anon_inode:inotify"))?;
+        let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        if held != Path::new("anon_inode:inotify") {
+            return None;
+        }
         rustix::io::ioctl_fionread(pidfd_getfd(process, HELD_FD, PidfdGetfdFlags::empty()).ok()?).ok()
     };
     queued().is_some_and(|bytes| bytes > 0)

@@ -316,7 +316,7 @@ impl Driver {
             });
         }
         for (number, order) in &order.routers {
-            let router = self.routers.get_mut(number).filter(|_| !refused.contains(number));
+            let router = if refused.contains(number) { None } else { self.routers.get_mut(number) };
             // Start the listeners here, because the threads above are outside the Tokio runtime.
             if let Some(Err(error)) = router.map(|router| router.listen(order, &self.shared.visits)) {
                 done.push((*number, Err(error)));

@@ -273,7 +273,10 @@ pub(crate) fn ours(
         seen.links.insert(row.ifname.clone(), link);
     }
     for row in read::<NeighbourRow>("ip", &["neigh", "show", "nud", "permanent"])? {
-        let Some(mac) = row.lladdr.filter(|_| seen.links.contains_key(&row.dev)) else { continue };
+        if !seen.links.contains_key(&row.dev) {
+            continue;
+        }
+        let Some(mac) = row.lladdr else { continue };
         seen.neighbours.insert(format!("{} dev {}", row.dst, row.dev), format!("lladdr {mac} nud permanent"));
     }
     Ok(seen)
@@ -316,7 +319,7 @@ impl LinkRow {
             neigh_suppress: behind.neigh_suppress,
         });
         Link {
-            address: self.mac().filter(|_| has_fixed_address),
+            address: if has_fixed_address { self.mac() } else { None },
             mtu: Some(self.mtu).filter(|_| !matches!(kind, Kind::Vlan { .. })),
             is_up: self.flags.contains("UP"),
             is_filtered: (data.nf_call_iptables, data.nf_call_ip6tables) == (Some(1), Some(1)),
@@ -357,7 +360,10 @@ impl LinkRow {
     /// If the link is a VLAN, returns its ID and parent interface.
     pub(crate) fn vlan(&self) -> Option<(u16, &str)> {
         let info = &self.linkinfo;
-        let id = info.info_data.id.filter(|_| info.info_kind.as_deref() == Some("vlan"))?;
+        if info.info_kind.as_deref() != Some("vlan") {
+            return None;
+        }
+        let id = info.info_data.id?;
         Some((id.try_into().ok()?, self.link.as_deref()?))
     }
 

@@ -126,7 +126,7 @@ impl TunnelLayer for Vxlan {
             let vxlan = row.vxlan()?;
             // Report no local address for a device with the wrong UDP port, so that it differs from the
             // desired state and is replaced.
-            let local = vxlan.local.or(vxlan.local6).filter(|_| vxlan.port == Some(TUNNEL_PORT));
+            let local = if vxlan.port == Some(TUNNEL_PORT) { vxlan.local.or(vxlan.local6) } else { None };
             let local = local.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             Some((row.name().to_owned(), Tunnel { router, id: vxlan.id.unwrap_or(0), local }))
         });

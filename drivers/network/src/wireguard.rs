@@ -85,7 +85,9 @@ impl WireGuard {
 
     /// This node's public key, or what the server lacks to have one. A key file that was deleted is replaced.
     pub(crate) fn key(&mut self) -> Result<WireGuardKey, Missing> {
-        if let Some(key) = self.key.filter(|_| self.key_file.exists()) {
+        if let Some(key) = self.key
+            && self.key_file.exists()
+        {
             return Ok(key);
         }
         if let Some((_, missing)) = self.lacked.as_ref().filter(|(at, _)| at.elapsed() < PROBE_EVERY) {

@@ -308,7 +308,9 @@ impl Engines {
             let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
             return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
         }
-        if let Some(place) = self.pdo.as_ref().filter(|_| self.evidence.is_empty()) {
+        if self.evidence.is_empty()
+            && let Some(place) = self.pdo.as_ref()
+        {
             findings.note_unknown("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
             return Some((&PRODUCTS[position(Engine::Mysql)], Some(place.clone())));
         }

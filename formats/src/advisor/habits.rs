@@ -91,7 +91,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         add(write.get_match().start(), Observation::warning(Subject::Files, message, advice));
     }
     if source.syntax == Syntax::JavaScript
-        && let Some(test) = OWN_TLS_TEST.find(&source.code).filter(|_| !PROXY_AWARE.is_match(&source.text))
+        && let Some(test) = OWN_TLS_TEST.find(&source.code)
+        && !PROXY_AWARE.is_match(&source.text)
     {
         let message = "this redirect tests the connection itself, so behind the router it would never end";
         add(
@@ -103,9 +104,9 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             ),
         );
     }
-    if let Some(base) = BASE_PATH.captures(&source.text).filter(|_| {
-        source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application.")
-    }) {
+    if (source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application."))
+        && let Some(base) = BASE_PATH.captures(&source.text)
+    {
         let offset = base.get_match().start();
         if !before(&source.text, offset, 1).ends_with('_') {
             add(
@@ -133,30 +134,35 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
             "Replace it with a path in the package",
         );
     }
-    for include in INCLUDE.captures_iter(&source.text).filter(|_| source.syntax == Syntax::Php) {
-        let written = include[1].replace('\\', "/");
-        let places =
-            [path::parent(source.file), ""].map(|base| path::normalise(&format!("./{base}/{written}")));
-        let places: Vec<String> = places.into_iter().flatten().collect();
-        if written == include[1] && places.iter().any(|place| scope.index.has(place)) {
-            continue;
-        }
-        if let Some(file) =
-            scope.index.files.iter().find(|file| places.iter().any(|place| place.eq_ignore_ascii_case(file)))
-        {
-            let message = format!("only Windows finds {file} under the name that this line includes");
-            warn(
-                include.get_match().start(),
-                message,
-                "Use forward slashes, and the capitals of the file's name",
-            );
+    if source.syntax == Syntax::Php {
+        for include in INCLUDE.captures_iter(&source.text) {
+            let written = include[1].replace('\\', "/");
+            let places =
+                [path::parent(source.file), ""].map(|base| path::normalise(&format!("./{base}/{written}")));
+            let places: Vec<String> = places.into_iter().flatten().collect();
+            if written == include[1] && places.iter().any(|place| scope.index.has(place)) {
+                continue;
+            }
+            if let Some(file) = scope
+                .index
+                .files
+                .iter()
+                .find(|file| places.iter().any(|place| place.eq_ignore_ascii_case(file)))
+            {
+                let message = format!("only Windows finds {file} under the name that this line includes");
+                warn(
+                    include.get_match().start(),
+                    message,
+                    "Use forward slashes, and the capitals of the file's name",
+                );
+            }
         }
     }
 }
 
 pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut Findings) {
-    if let Some(upload) =
-        UPLOAD.find(&source.code).filter(|_| settings.shared.as_ref().is_none_or(Vec::is_empty))
+    if let Some(upload) = UPLOAD.find(&source.code)
+        && settings.shared.as_ref().is_none_or(Vec::is_empty)
     {
         let message = "the code stores uploads, but their directory was not found, so with several instances they would be lost";
         let warning =
@@ -205,11 +211,8 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
     }
     let is_script =
         |file: &str| ["cron.php", "cron.py", "cron.js", "wp-cron.php"].contains(&path::file_name(file));
-    if let Some(file) = scope
-        .index
-        .own(|file| is_script(file) && depth(file) <= 1)
-        .first()
-        .filter(|_| !findings.has(Subject::Cron))
+    if let Some(file) = scope.index.own(|file| is_script(file) && depth(file) <= 1).first()
+        && !findings.has(Subject::Cron)
     {
         let advice = "Check the present server's crontab".to_owned();
         let note =

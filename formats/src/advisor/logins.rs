@@ -89,7 +89,7 @@ pub(super) fn is_default(password: &str) -> bool {
 pub(super) fn is_hash_of_default(hash: &str) -> bool {
     // The algorithm may come first, as in `SHA1:` or `{MD5}`.
     let hash = hash.rsplit([':', '}']).next().unwrap_or(hash);
-    let start = hash.get(..16).filter(|_| [32, 40, 64].contains(&hash.len()));
+    let start = if [32, 40, 64].contains(&hash.len()) { hash.get(..16) } else { None };
     start
         .is_some_and(|start| DEFAULT_HASHES.split_whitespace().any(|known| known.eq_ignore_ascii_case(start)))
 }

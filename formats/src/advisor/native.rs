@@ -83,27 +83,32 @@ impl Native {
         }
         let is_binary =
             |file: &str| ["", "so", "cgi", "fcgi", "exe", "dll"].contains(&&*path::extension(file));
-        for file in scope.index.own(is_binary).into_iter().filter(|_| scope.runtime != Some(Runtime::Oci)) {
-            let (message, advice) = match scope.index.bytes(file)[..] {
-                [0x7f, b'E', b'L', b'F', ..] => (
-                    "the package has a native program or library",
-                    "It runs only if Debian 12's runtime has the libraries that it is linked with",
-                ),
-                [b'M', b'Z', ..] => {
-                    ("the package has a program for Windows", "It cannot run here. Check whether it is used")
-                }
-                _ => continue,
-            };
-            native.needs.push((
-                Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file)),
-                String::new(),
-            ));
+        if scope.runtime != Some(Runtime::Oci) {
+            for file in scope.index.own(is_binary) {
+                let (message, advice) = match scope.index.bytes(file)[..] {
+                    [0x7f, b'E', b'L', b'F', ..] => (
+                        "the package has a native program or library",
+                        "It runs only if Debian 12's runtime has the libraries that it is linked with",
+                    ),
+                    [b'M', b'Z', ..] => (
+                        "the package has a program for Windows",
+                        "It cannot run here. Check whether it is used",
+                    ),
+                    _ => continue,
+                };
+                native.needs.push((
+                    Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file)),
+                    String::new(),
+                ));
+            }
         }
         native
     }
 
     fn add_dependency(&mut self, scope: &Scope<'_>, name: &str, place: SourceLine) {
-        if let Some(extension) = name.strip_prefix("ext-").filter(|_| scope.runtime == Some(Runtime::Php)) {
+        if scope.runtime == Some(Runtime::Php)
+            && let Some(extension) = name.strip_prefix("ext-")
+        {
             if !PHP_EXTENSIONS.split_whitespace().any(|known| known == extension) {
                 self.needs.push((lacks_extension(extension).at(place), format!("php-{extension}")));
             }
@@ -171,7 +176,7 @@ impl Native {
             _ => {}
         }
         let is_settings = source.syntax == Syntax::Python && source.file.contains("settings");
-        if let Some(offset) = source.text.find("django.contrib.gis").filter(|_| is_settings) {
+        if is_settings && let Some(offset) = source.text.find("django.contrib.gis") {
             let message = "GeoDjango needs the native libraries GDAL and GEOS, which no runtime has";
             self.needs.push((
                 Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE)
@@ -243,9 +248,11 @@ impl Native {
         }
         // If commands are built at run time, count any mention of a known program as a use, because its path
         // often comes from a setting named after it.
-        for (name, _) in PROGRAMS.iter().filter(|_| is_computed && !scope.is_optional(source.file)) {
-            if let Some(offset) = source.text.find(name) {
-                self.count_use(name, SourceLine::of(source, offset));
+        if is_computed && !scope.is_optional(source.file) {
+            for (name, _) in PROGRAMS.iter() {
+                if let Some(offset) = source.text.find(name) {
+                    self.count_use(name, SourceLine::of(source, offset));
+                }
             }
         }
     }

@@ -33,7 +33,7 @@ impl Plan {
     /// Builds a plan. The paths of the package and the dump are absolute.
     pub fn new(analysis: &Analysis, package: &Path, dump: Option<&Path>) -> Self {
         let word = |path: &Path| quoted(&path.to_string_lossy());
-        let dump = dump.map(word).filter(|_| analysis.database.is_some());
+        let dump = if analysis.database.is_some() { dump.map(word) } else { None };
         if analysis.path == MigrationPath::Paas {
             return paas(analysis, &word(package), dump.as_deref());
         }

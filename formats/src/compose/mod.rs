@@ -168,7 +168,7 @@ impl Reader<'_> {
         // Compose files often write `${PWD}/data` for `./data`, so define `PWD` as the project's folder.
         self.variables.entry("PWD".into()).or_insert_with(|| ".".into());
         let mut overrides = options.overrides.clone();
-        let listed = self.variables.get("COMPOSE_FILE").filter(|_| overrides.is_empty());
+        let listed = if overrides.is_empty() { self.variables.get("COMPOSE_FILE") } else { None };
         if listed.is_some_and(|variable| variable != main) {
             let remedy = "Push the first of its files, and name the others with --compose-file";
             self.report.refuse(&root.place, "the variable COMPOSE_FILE names other files", remedy);
@@ -194,7 +194,9 @@ impl Reader<'_> {
 
     fn active(&mut self, services: Option<Node>, options: &ComposeOptions) -> Vec<(String, Place, Map)> {
         let mut wanted: BTreeSet<&str> = options.profiles.iter().map(String::as_str).collect();
-        if let Some(listed) = self.variables.get("COMPOSE_PROFILES").filter(|_| wanted.is_empty()) {
+        if wanted.is_empty()
+            && let Some(listed) = self.variables.get("COMPOSE_PROFILES")
+        {
             wanted.extend(listed.split(',').map(str::trim));
         }
         let mut active = Vec::new();

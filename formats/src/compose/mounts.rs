@@ -171,7 +171,8 @@ impl Reader<'_> {
         let (report, source) = (&mut self.report, mount.source.as_str());
         let is_system = ["/proc", "/sys", "/dev"].iter().any(|reserved| path::is_within(target, reserved));
         let is_run = matches!(target, "/run" | "/var/run");
-        let inside = path::normalise(source).ok().filter(|_| !source.is_empty() && !source.starts_with('~'));
+        let inside =
+            if !source.is_empty() && !source.starts_with('~') { path::normalise(source).ok() } else { None };
         let volume = source.split('/').next().unwrap_or_default();
         match (mount.kind.as_str(), inside) {
             (BIND, None) if matches!(target, "/etc/localtime" | "/etc/timezone") => {

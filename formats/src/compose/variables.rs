@@ -56,7 +56,7 @@ impl Reader<'_> {
             result += before;
             let length = name_length(after);
             if let Some(inside) = after.strip_prefix('{') {
-                let end = closing_brace(inside).filter(|_| depth < DEPTH_MAX);
+                let end = if depth < DEPTH_MAX { closing_brace(inside) } else { None };
                 let Some((end, value)) =
                     end.and_then(|end| Some((end, self.braced(&inside[..end], scope, depth)?)))
                 else {

@@ -332,7 +332,7 @@ impl Reader<'_> {
             }
             _ if KEYS.contains(&key) => {}
             _ => {
-                let similar = nearest(key, &KEYS).filter(|_| !key.contains("health-check-"));
+                let similar = if key.contains("health-check-") { None } else { nearest(key, &KEYS) };
                 let advice = similar.map(|known| format!(". Did you mean {known}?")).unwrap_or_default();
                 self.warn(key, &format!("not supported, and ignored{advice}"));
             }

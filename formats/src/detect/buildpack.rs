@@ -90,9 +90,10 @@ pub(super) fn php_document_root(index: &Index<'_>) -> Option<String> {
 fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection) {
     for (line, text) in (1..).zip(index.text(STATICFILE).lines()) {
         // An indented line belongs to the key above it.
-        let Some((key, value)) = text.split_once(':').filter(|_| !text.starts_with([' ', '\t', '#'])) else {
+        if text.starts_with([' ', '\t', '#']) {
             continue;
-        };
+        }
+        let Some((key, value)) = text.split_once(':') else { continue };
         let value = value.split('#').next().unwrap_or_default().trim().trim_matches(['"', '\'']);
         let is_root = || path::normalise(value).ok() == found.settings.document_root;
         let remedy = match key.trim() {

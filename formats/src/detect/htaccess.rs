@@ -36,7 +36,7 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
         // Apache uses the last `RewriteBase`.
         let base =
             lines.iter().rev().find_map(|(number, line)| Some((*number, BASE.captures(line)?.get(1)?)));
-        if let Some((number, base)) = base.filter(|_| path::parent(file) == root)
+        if let Some((number, base)) = base && path::parent(file) == root
             && let Ok(prefix) = config::prefix(base.as_str())
             && !prefix.is_empty()
             // A `RewriteBase` that names one of the package's own directories only forwards to it, and is not

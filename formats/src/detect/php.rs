@@ -156,7 +156,7 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
         // Accept a directory that the package lacks only if its parent exists.
         let has_parent =
             |place: &&String| !place.contains('/') || index.directories.contains(path::parent(place));
-        if let Some(directory) = existing.or(places.first().filter(has_parent)).filter(|_| !is_absolute) {
+        if !is_absolute && let Some(directory) = existing.or(places.first().filter(has_parent)) {
             let evidence = if call.is_some() {
                 "this line writes to it"
             } else {

@@ -46,7 +46,9 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
             by_kind.entry(kind).or_default().push(file);
         }
     }
-    if let Some(last) = found.serving.denied.last().filter(|_| found.serving.denied.len() > DENIED_MAX) {
+    if found.serving.denied.len() > DENIED_MAX
+        && let Some(last) = found.serving.denied.last()
+    {
         return Err(Error::detection(format!(
             "more than {DENIED_MAX} dumps, archives or keys with ordinary names would be served, such as {last:?}. \
              Remove them from the package, or allow their directory with --allow-private"

@@ -91,7 +91,7 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
         if is_compiled || is_covered || index.has(&directory) {
             continue;
         }
-        if let Some(code) = code_in(index, &directory).filter(|_| !is_certain) {
+        if !is_certain && let Some(code) = code_in(index, &directory) {
             if holds_uploads(index, &directory) {
                 let reason = format!(
                     "{directory}/ is not shared, because this file is code. If the application stores uploads \

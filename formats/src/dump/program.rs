@@ -20,7 +20,9 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
         }
         let root =
             fs::canonicalize(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
-        if let Some(root) = root.filter(|_| version.is_none_or(|version| version == recipe.version)) {
+        if let Some(root) = root
+            && version.is_none_or(|version| version == recipe.version)
+        {
             let libraries = root.join("usr/lib/x86_64-linux-gnu");
             let mut command = Command::new(libraries.join(LOADER));
             command.arg("--library-path").arg(&libraries);
@@ -35,6 +37,6 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
 /// through the dynamic loader of another root file system.
 pub fn program_name(command: &Command) -> String {
     let program = Path::new(command.get_program());
-    let loaded = command.get_args().nth(2).filter(|_| program.ends_with(LOADER));
+    let loaded = if program.ends_with(LOADER) { command.get_args().nth(2) } else { None };
     loaded.map_or(program, Path::new).file_name().unwrap_or_default().display().to_string()
 }

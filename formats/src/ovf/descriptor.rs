@@ -96,7 +96,9 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     add_properties(&envelope, configuration, &mut properties);
     let mut disks = disks(&envelope, system, &hard_drives, &properties)?;
     // Without a CD to install from, a blank disk cannot boot, so move the first disk with data to the front.
-    if let Some(first) = disks.iter().position(|disk| disk.file.is_some()).filter(|_| cd.is_none()) {
+    if cd.is_none()
+        && let Some(first) = disks.iter().position(|disk| disk.file.is_some())
+    {
         disks[..=first].rotate_right(1);
     }
     Ok(ExportedVm {

@@ -54,8 +54,8 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
         before.command.filter(|command| found.command.as_ref().is_none_or(|found| !is_like(command, found)));
     kept.document_root = Some(before.document_root).filter(|root| is_undecided && !root.is_empty());
     if has_no_files {
-        kept.build = before.build_command.filter(|_| found.build.is_none());
-        kept.release = before.release_command.filter(|_| found.release.is_none());
+        kept.build = if found.build.is_none() { before.build_command } else { None };
+        kept.release = if found.release.is_none() { before.release_command } else { None };
         kept.inner_tls = (before.has_inner_tls && found.inner_tls.is_none()).then_some(true);
         kept.writable =
             Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|paths| !paths.is_empty());

@@ -96,7 +96,9 @@ impl Plan {
         changes.extend(record.summary());
         let recorded = record.kept.into_iter().chain(prepared.origins.clone()).collect();
         let (mut settings, mode) = (found.settings_under(&stated), Mode::of(prepared, &program, before));
-        if let Some(before) = before.filter(|_| mode == Mode::Persistent) {
+        if mode == Mode::Persistent
+            && let Some(before) = before
+        {
             if publishes_written_files(&before.program, &program)
                 && !prepared.origins.contains_key("document_root")
             {
@@ -161,7 +163,7 @@ impl Plan {
     /// Returns the mounts of shared directories. A new persistent application gets none, because it keeps all
     /// of its files anyway.
     pub fn mounts(&self, owner: &Owner<'_>, before: Option<&v1::App>) -> Vec<AppMount> {
-        let shared = self.settings.shared.as_deref().filter(|_| !self.is_newly_persistent());
+        let shared = if self.is_newly_persistent() { None } else { self.settings.shared.as_deref() };
         owner.mounts(shared.unwrap_or_default(), before.map_or(&[], |before| &before.mounts))
     }
 

@@ -53,7 +53,7 @@ impl Record {
     pub fn new(before: &v1::App, prepared: &Prepared) -> Result<Self> {
         check_overlays(before, prepared)?;
         let stated_runtime =
-            prepared.stated.runtime.as_ref().filter(|_| prepared.origins.contains_key("runtime"));
+            if prepared.origins.contains_key("runtime") { prepared.stated.runtime.as_ref() } else { None };
         let is_other_runtime =
             stated_runtime.is_some_and(|runtime| runtime.runtime.word() != before.program.runtime);
         let mut record = Self { dropped: prepared.reset.clone(), ..Self::default() };

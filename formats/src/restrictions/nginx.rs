@@ -160,8 +160,11 @@ impl Location {
         let joined = directive.arguments.concat();
         let modifier =
             ["=", "^~", "~*", "~", ""].into_iter().find(|modifier| joined.starts_with(modifier))?;
-        Self::new(modifier, &joined[modifier.len()..])
-            .filter(|_| directive.name == "location" && !joined.starts_with('@'))
+        if directive.name == "location" && !joined.starts_with('@') {
+            Self::new(modifier, &joined[modifier.len()..])
+        } else {
+            None
+        }
     }
 
     fn paths(&self) -> ClosedPath {

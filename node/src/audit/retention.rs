@@ -25,7 +25,10 @@ impl Archive {
     pub fn early_removal(&self, now: Timestamp) -> io::Result<Option<String>> {
         let bytes: u64 = file::all(&self.dir)?.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
         let percent = (bytes * 100).div_ceil(ALL_BYTES_MAX);
-        let Some(oldest) = self.oldest().filter(|_| percent >= WARNING_PERCENT) else { return Ok(None) };
+        if percent < WARNING_PERCENT {
+            return Ok(None);
+        }
+        let Some(oldest) = self.oldest() else { return Ok(None) };
         let (days, promised) = (now.since_ms(oldest) * 100 / percent / DAY_MS, RETENTION_MS / DAY_MS);
         Ok((days < promised)
             .then(|| format!("it is {percent}% full, and has space for {days} days instead of {promised}")))

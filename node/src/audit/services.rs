@@ -107,7 +107,7 @@ impl Service for AuditVerifier {
             }
             self.due = Instant::now() + pause;
         }
-        let gap = self.archive.gaps().fault().filter(|_| self.has_gap);
+        let gap = if self.has_gap { self.archive.gaps().fault() } else { None };
         self.fault.clone().or(gap).map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
     }
 

@@ -210,7 +210,9 @@ impl Writer {
 
     fn tell(&self, trouble: Option<String>) {
         let mut told = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(why) = trouble.as_ref().filter(|_| told.is_none()) {
+        if told.is_none()
+            && let Some(why) = trouble.as_ref()
+        {
             tracing::warn!(why, "the audit log is not written on this node; the city goes on");
         }
         *told = trouble;

@@ -208,7 +208,7 @@ impl Backups {
     /// Derives a repository's password. Creates the key of an existing project that has none yet.
     pub(super) async fn password_in(&self, rotation: u64, project: Option<ProjectId>) -> Result<String> {
         let exists = project.is_none_or(|id| self.state().tenancy.projects.contains_key(&id));
-        if let Some(custody) = self.proposer.custody.as_ref().filter(|_| exists) {
+        if exists && let Some(custody) = self.proposer.custody.as_ref() {
             Box::pin(await_project_key(&self.proposer, custody, secret::key_of(project).project)).await;
         }
         Ok(self.keyring().repository_password(project, rotation).map_err(secrets::Unreadable::from)?)

@@ -74,7 +74,10 @@ fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     let identity = target.id().to_string();
     let (name, _) = state.backups.targets.iter().find(|(_, target)| target.access.identity == identity)?;
     let key = RepositoryKey { target: name.clone(), project: None };
-    let repository = state.backups.repositories.get(&key).filter(|_| state.may_expire(&key))?;
+    let repository = state.backups.repositories.get(&key)?;
+    if !state.may_expire(&key) {
+        return None;
+    }
     repository.catalog.values().map(|entry| entry.backup.at).min()
 }
 

@@ -194,7 +194,7 @@ impl Saver<'_> {
     /// Reports a snapshot to the state. If `completeness` is an error, the snapshot enters the catalog, but
     /// the item's backup still counts as failed.
     pub(super) async fn finish(&self, entry: CatalogEntry, completeness: Result<()>) -> Result<()> {
-        let ticket = self.ticket.filter(|_| completeness.is_ok());
+        let ticket = if completeness.is_ok() { self.ticket } else { None };
         self.job.report(RepositoryReport::Saved { ticket, entry }).await?;
         completeness
     }

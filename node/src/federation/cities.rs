@@ -145,9 +145,11 @@ impl Service for TreatyLinks {
             contacts.cut_links.send_replace(cut);
         }
         self.tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
-        for treaty in in_force.into_iter().filter(|_| leads) {
-            let tend = || AbortOnDropHandle::new(tokio::spawn(self.cities.clone().tend(treaty)));
-            self.tended.entry(treaty).or_insert_with(tend);
+        if leads {
+            for treaty in in_force {
+                let tend = || AbortOnDropHandle::new(tokio::spawn(self.cities.clone().tend(treaty)));
+                self.tended.entry(treaty).or_insert_with(tend);
+            }
         }
         Ok(())
     }

@@ -203,7 +203,9 @@ impl Dealing {
     /// may be the only trace of a failing disk.
     fn log_share_fault(&mut self) {
         let fault = standing(&self.peers.proposer, &self.peers.custody).share_fault;
-        if let Some(fault) = fault.as_ref().filter(|_| fault != self.share_fault) {
+        if fault != self.share_fault
+            && let Some(fault) = fault.as_ref()
+        {
             tracing::warn!(%fault, "this server cannot use its share of the city's secret");
         }
         self.share_fault = fault;

@@ -127,7 +127,10 @@ pub(crate) async fn check_backups(
     databases: Option<&Databases>,
     node: NodeId,
 ) -> Result<(), Rejection> {
-    let Some(server) = state.nodes.get(&node).filter(|_| state.nodes.len() > 1) else { return Ok(()) };
+    if state.nodes.len() <= 1 {
+        return Ok(());
+    }
+    let Some(server) = state.nodes.get(&node) else { return Ok(()) };
     let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
     for database in all {
         let (id, content) = (database.id, CopyContent::Holding(Holding::Backup(database.id)));
@@ -136,7 +139,10 @@ pub(crate) async fn check_backups(
                 || state.outside_copies().any(|(_, copy)| {
                     copy.content == content && copy.place.server().is_some_and(|at| at.0 == node)
                 });
-        let Some(spec) = Database::of(&database.spec).filter(|_| holds) else { continue };
+        if !holds {
+            continue;
+        }
+        let Some(spec) = Database::of(&database.spec) else { continue };
         let count = match databases {
             Some(databases) => databases.backups_only_on(node, id, spec).await.ok(),
             None => None,

@@ -64,8 +64,11 @@ pub(crate) fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<Stri
 /// Decrypts a value. An unencrypted value is returned unchanged.
 pub fn open(state: &State, keyring: &Keyring, key: KeyName, value: &[u8]) -> Result<Vec<u8>, Unreadable> {
     let Some(encoded) = value.strip_prefix(PREFIX.as_bytes()) else { return Ok(value.to_vec()) };
-    let wrapped =
-        BASE64URL_NOPAD.decode(encoded).ok().filter(|_| state.keys.projects.contains_key(&key.project));
+    let wrapped = if state.keys.projects.contains_key(&key.project) {
+        BASE64URL_NOPAD.decode(encoded).ok()
+    } else {
+        None
+    };
     keyring.open(key, &Wrapped(wrapped.ok_or(Unreadable::Lost)?))?.ok_or(Unreadable::Lost)
 }
 

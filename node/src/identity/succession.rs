@@ -42,7 +42,9 @@ pub async fn prepare(
         wire::call(&*proposer.transport, node, StoreCityKey { authority, key: *key.bytes() }, STORED_WITHIN)
     };
     let stored = join_all(others.map(store).collect::<Vec<_>>()).await;
-    if let Some(Err(error)) = stored.first().filter(|_| stored.iter().all(Result::is_err)) {
+    if let Some(Err(error)) = stored.first()
+        && stored.iter().all(Result::is_err)
+    {
         return Err(format!("no second voter has stored the new key: {error}"));
     }
     let (replaces, certificate) = (present.certificate_pem().to_owned(), next.certificate_pem().to_owned());

@@ -44,9 +44,10 @@ pub(super) struct Wrapping {
 impl Wrapping {
     async fn seal_secrets(&mut self, state: &State) -> Result<()> {
         let is_known = |(index, at): (u64, Instant)| index == state.index || at.elapsed() < SEARCH_INTERVAL;
-        let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.seals_secrets()) else {
+        let Some(custody) = self.proposer.custody.as_ref() else { return Ok(()) };
+        if !state.seals_secrets() {
             return Ok(());
-        };
+        }
         if self.searched.is_some_and(is_known) {
             return Ok(());
         }

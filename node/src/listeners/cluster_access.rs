@@ -405,7 +405,9 @@ impl Connections for ClusterAccess {
     }
 
     async fn terminal(&self, node: NodeId, instance: InstanceKey) -> Result<Box<dyn Duplex>, ClusterError> {
-        if let Some(apps) = self.engines.apps.as_ref().filter(|_| node == self.me()) {
+        if let Some(apps) = self.engines.apps.as_ref()
+            && node == self.me()
+        {
             let opened = apps.terminal(instance).await;
             return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
         }

@@ -140,7 +140,7 @@ impl ServerChecks {
         checks.looked_at = Some(now);
         let before = std::mem::take(&mut checks.of);
         for node in state.nodes.values().filter(in_question) {
-            let known = before.get(&node.id).filter(|_| goes_on);
+            let known = if goes_on { before.get(&node.id) } else { None };
             let is_due = known.is_none_or(|check| now - check.asked_at >= INTERVAL);
             let there_at = known.map_or(now, |check| check.there_at);
             let asked_at = known.filter(|_| !is_due).map_or(now, |check| check.asked_at);

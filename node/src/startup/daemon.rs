@@ -347,7 +347,10 @@ impl Daemon {
         tokio::time::timeout(CATCH_UP_TIMEOUT, is_here).await.ok()??;
         let state = member.proposer.published.state();
         let (by, _) = state.join_tokens.get(&token.id)?.used?;
-        let city = state.city.as_ref().filter(|_| by == me)?;
+        if by != me {
+            return None;
+        }
+        let city = state.city.as_ref()?;
         let joined =
             Joined { city: city.name.clone(), authority: city.ca_certificate.clone(), warnings: vec![] };
         Some((member.clone(), joined))

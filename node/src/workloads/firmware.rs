@@ -121,12 +121,15 @@ impl FirmwareReports {
             _ => None,
         });
         let mut stores = BTreeMap::new();
-        for vm in state.vms_on(me).chain(leaving).filter(|_| state.level >= Level::THIRD) {
-            let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
-            let variables = (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
-            for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
-                let store = vm.control.stores.get(kind);
-                stores.insert((vm.id, epoch, kind, store.serial), store.clone());
+        if state.level >= Level::THIRD {
+            for vm in state.vms_on(me).chain(leaving) {
+                let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
+                let variables =
+                    (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
+                for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
+                    let store = vm.control.stores.get(kind);
+                    stores.insert((vm.id, epoch, kind, store.serial), store.clone());
+                }
             }
         }
         stores

@@ -198,7 +198,7 @@ impl Client {
     /// Makes one attempt. The first attempt of a change is batched if other changes are in flight.
     async fn attempt(&self, call: &Call<'_>, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
         let place = key.and_then(|_| self.batcher.alone());
-        let first = key.filter(|_| round == 0 && place.is_none());
+        let first = if round == 0 && place.is_none() { key } else { None };
         match first.and_then(|key| self.change(call, &url, key)) {
             Some(change) => self.in_company(change).await,
             None => self.ask(call, url, key).await,

@@ -80,7 +80,10 @@ pub(super) fn invalid(fault: Fault) -> Fault {
 /// image are ignored, because its owner could use them to attach this project's snapshots to the server.
 fn mappings_of(os: &Os, image: &Image) -> Result<Vec<Mapping>> {
     let text = os.state.annotations(Subject::Image(image.id)).metadata.get(IMAGE_PROPERTY);
-    let Some(text) = text.filter(|_| image.project == os.project) else { return Ok(Vec::new()) };
+    if image.project != os.project {
+        return Ok(Vec::new());
+    }
+    let Some(text) = text else { return Ok(Vec::new()) };
     let mappings = serde_json::from_str::<Vec<Mapping>>(text).ok();
     let snapshots =
         mappings.filter(|all| all.iter().all(|mapping| mapping.source_type == SourceType::Snapshot));
@@ -142,7 +145,7 @@ impl Disks {
         let has_boot_volume = mappings
             .iter()
             .any(|mapping| mapping.is_boot() && mapping.destination_type != Some(Destination::Local));
-        if let Some(image) = image.filter(|_| !has_boot_volume) {
+        if !has_boot_volume && let Some(image) = image {
             mappings.extend(mappings_of(os, image)?);
         }
         // The volumes are attached in this order.
@@ -151,7 +154,9 @@ impl Disks {
             disks.add(os, mapping)?;
         }
         // As in Nova, a boot volume takes precedence over imageRef.
-        disks.image = disks.image.filter(|_| disks.boot.is_none());
+        if disks.boot.is_some() {
+            disks.image = None;
+        }
         if disks.image.is_none() && disks.boot.is_none() {
             return Err(Fault::bad_request(
                 "The server needs an imageRef, or a block device with boot_index 0.",

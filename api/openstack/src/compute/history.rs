@@ -38,7 +38,7 @@ fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
         events.filter_map(|event| Some((event.index, (event, action(event)?)))).collect();
     let created_by = os.state.annotations(Subject::Vm(vm.id)).attribute(CREATE_REQUEST);
     by_index.into_values().rev().map(move |(event, action)| {
-        let request = created_by.filter(|_| action == "create");
+        let request = if action == "create" { created_by } else { None };
         let request = request.map_or_else(|| Uuid::from_u128(event.index.into()).to_string(), str::to_owned);
         let user = match event.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => user.0,

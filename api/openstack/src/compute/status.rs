@@ -31,7 +31,10 @@ impl Status {
         let is_executed = vm.status.observed_generation == vm.generation;
         let is_unreachable =
             vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
-        if let Some(task) = control.task.filter(|_| phase != VmPhase::Deleting && !is_unreachable) {
+        if phase != VmPhase::Deleting
+            && !is_unreachable
+            && let Some(task) = control.task
+        {
             return Self::of_task(task);
         }
         match phase {

@@ -78,8 +78,10 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let period = period(&os, query)?;
     let mut reports: Vec<Value> =
         os.state.tenancy.projects.keys().filter_map(|id| report(&os, *id, period)).collect();
-    for fields in reports.iter_mut().filter_map(Value::as_object_mut).filter(|_| !is_detailed) {
-        fields.remove("server_usages");
+    if !is_detailed {
+        for fields in reports.iter_mut().filter_map(Value::as_object_mut) {
+            fields.remove("server_usages");
+        }
     }
     ok(&json!({ "tenant_usages": reports }))
 }

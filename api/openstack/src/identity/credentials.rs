@@ -61,7 +61,7 @@ fn view(os: &Os, token: &ApiToken) -> Value {
 /// project sees only that project's credentials.
 fn visible<'a>(os: &'a Os, user: &str) -> Result<impl Iterator<Item = &'a ApiToken> + use<'a>> {
     let tokens = os.state.api_tokens_of(users::find(os, user)?.id);
-    let only = token_project(os).filter(|_| !os.is_admin());
+    let only = if os.is_admin() { None } else { token_project(os) };
     Ok(tokens.filter(move |token| only.is_none() || token.limits.project == only))
 }
 

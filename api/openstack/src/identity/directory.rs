@@ -247,7 +247,8 @@ impl Collection {
         os.may(Action::UserManage, Scope::City)?;
         let mut given = self.given(body)?;
         given.retain(|_, value| !value.is_null());
-        let chosen = given.get("id").and_then(Value::as_str).filter(|_| self.kind == EntryKind::Region);
+        let chosen =
+            if self.kind == EntryKind::Region { given.get("id").and_then(Value::as_str) } else { None };
         let id = id.or(chosen.map(str::to_owned)).unwrap_or_else(|| hex(Uuid::now_v7()));
         let base = |os: &Os| match self.one(os, &id) {
             Ok(_) => Err(Fault::conflict(format!("{} exists.", self.kind.key(&id)))),

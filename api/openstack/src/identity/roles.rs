@@ -225,13 +225,15 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             views.extend(roles.map(|role| json!({ "role": role.reference(), "user": user, "scope": scope })));
         }
     }
-    for assignment in os.state.assignments().filter(|_| sees_all) {
-        let holders = if is_effective {
-            groups::users_of(&os.state, &assignment.holder)
-        } else {
-            vec![assignment.holder.clone()]
-        };
-        views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, assignment, holder)));
+    if sees_all {
+        for assignment in os.state.assignments() {
+            let holders = if is_effective {
+                groups::users_of(&os.state, &assignment.holder)
+            } else {
+                vec![assignment.holder.clone()]
+            };
+            views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, assignment, holder)));
+        }
     }
     views.retain(|view| {
         let has =

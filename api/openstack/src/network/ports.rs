@@ -367,7 +367,9 @@ impl Collection for Ports {
         // Do not detach the floating IP of a load balancer's port, because deleting that port is refused
         // anyway.
         let floating = os.state.derived.resources.floating_of.get(&id).copied();
-        if let Some(floating) = floating.filter(|_| !os.state.is_vip_port(id)) {
+        if let Some(floating) = floating
+            && !os.state.is_vip_port(id)
+        {
             os.change(|_| Ok(V1::patch(path(Kind::FloatingIp, floating), &json!({ "vm": "" })))).await?;
         }
         let deleted = os.run(V1::delete(path(Kind::Port, id))).await;

@@ -38,7 +38,10 @@ fn stored_default(os: &Os, project: ProjectId) -> Option<ResourceId> {
 
 /// Returns a stand-in for the default security group of a visible project that does not have one yet.
 fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
-    let owner = os.state.tenancy.projects.get(&project).filter(|_| os.sees_project(Some(project)))?;
+    let owner = os.state.tenancy.projects.get(&project)?;
+    if !os.sees_project(Some(project)) {
+        return None;
+    }
     let (id, group) = default_group(project);
     let is_taken = os.state.resources.contains_key(&ResourceKey { kind: Kind::SecurityGroup, id });
     (stored_default(os, project).is_none() && !is_taken).then(|| Resource {

@@ -224,7 +224,7 @@ fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, 
     let is_detailed = os.uri.path().ends_with("/detail");
     let paged = page.of(os, views, |view, key| view[key.trim_start_matches("display_")].clone())?;
     paged.reply(os, key, |mut view| {
-        if let Some(fields) = view.as_object_mut().filter(|_| !is_detailed) {
+        if !is_detailed && let Some(fields) = view.as_object_mut() {
             fields.retain(|field, _| brief.contains(&field.as_str()));
         }
         view

@@ -86,7 +86,9 @@ fn no_room(problem: Problem) -> Error {
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     // Skip the job if an earlier attempt has already stored its output. An operation writes at most one file.
-    if let Some(id) = run.record().and_then(|record| record.files().next()).filter(|_| !job.has_input()) {
+    if let Some(id) = run.record().and_then(|record| record.files().next())
+        && !job.has_input()
+    {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
     let input = work.files.iter().find(|id| id.to_string() == file);

@@ -95,7 +95,9 @@ pub(crate) async fn admit(
     let has_role = !city_roles.is_empty() || !grants.is_empty();
     let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let mut current = state.clone();
-    if let Some(change) = update(state, provider, account, id).filter(|_| has_role || known.is_some()) {
+    if (has_role || known.is_some())
+        && let Some(change) = update(state, provider, account, id)
+    {
         let actor = Actor::User(id, Some(address.to_canonical()).filter(|ip| !ip.is_unspecified()));
         match commit(&*server.shared.cluster, actor, change).await {
             Ok(later) => current = later,

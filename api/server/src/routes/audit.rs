@@ -130,7 +130,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         answered_at: call.cluster().now().into(),
         items,
-        before: found.entries.last().map(|entry| entry.index).filter(|_| found.more),
+        before: if found.more { found.entries.last().map(|entry| entry.index) } else { None },
         is_incomplete: found.is_incomplete,
         export,
     })
@@ -230,9 +230,10 @@ fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1
 /// Returns the ranges of audit entries that are missing on every node. Gaps before `complete_after`, the
 /// index from which the log is expected to be complete, are ignored.
 fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
-    let Some(after) = state.audit.complete_after.filter(|_| checks.len() == state.nodes.len()) else {
+    if checks.len() != state.nodes.len() {
         return Vec::new();
-    };
+    }
+    let Some(after) = state.audit.complete_after else { return Vec::new() };
     let mut lost = vec![(after, u64::MAX)];
     for check in checks {
         let pairs = lost.iter().flat_map(|lost| check.missing.iter().map(move |gap| (lost, gap)));

@@ -84,7 +84,7 @@ pub(crate) async fn screen(
     call.look(Access::Screen, Subject::Vm(vm)).await?;
     let screen = call.cluster().screen(vm).await.map_err(|error| {
         let mut problem = Problem::from(error);
-        if let Some(found) = state.compute.vms.get(&vm).filter(|_| problem.code == Code::WrongState.text()) {
+        if let Some(found) = state.compute.vms.get(&vm) && problem.code == Code::WrongState.text() {
             let name = &found.spec.name;
             problem = problem.remedy(format!(
                 "Stop and start it; a reboot is not enough: scpctl vm stop {name} --wait && scpctl vm start {name}"

@@ -99,7 +99,7 @@ pub(crate) async fn upload(
     call.may(action_for(command.visibility), Scope::Project(project))?;
     let (operation, asked) = (OperationId(id.0), about.firmware.map(stated_firmware));
     let is_copying = call.state.operations.running.contains_key(&operation);
-    if let Some(there) = call.state.compute.images.get(&id).filter(|_| !is_copying) {
+    if !is_copying && let Some(there) = call.state.compute.images.get(&id) {
         let same = !there.is_deleted
             && (there.pending.is_none() || there.is_in_replicas())
             && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);

@@ -215,7 +215,7 @@ pub(super) fn set_mail_options(
         let is_same =
             LoginUrl::read(&before.url).without_secrets() == LoginUrl::read(&relay.url).without_secrets();
         (relay.rewrites_from, relay.authority) = (before.rewrites_from, before.authority);
-        relay.oauth = before.oauth.filter(|_| is_same);
+        relay.oauth = if is_same { before.oauth } else { None };
     }
     relay.rewrites_from = body.mail_rewrite_from.unwrap_or(relay.rewrites_from);
     if let Some(pem) = &body.mail_ca {

@@ -171,7 +171,9 @@ pub(crate) async fn set_legal_basis(
     let basis = invalid.take("basis", body.basis.as_deref().map(str::parse::<LegalBasis>).transpose());
     invalid.finish()?;
     let country = valid(country);
-    if let Some(meant) = call.state.misnomer(country).filter(|_| body.basis.is_some()) {
+    if body.basis.is_some()
+        && let Some(meant) = call.state.misnomer(country)
+    {
         return Err(Problem::invalid_field("country", meant));
     }
     call.commit(Command::SetLegalBasis(SetLegalBasis { country, basis: valid(basis) })).await?;

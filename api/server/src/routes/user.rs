@@ -235,7 +235,7 @@ pub(crate) async fn set_password(
     let bounded = body.current_password.as_ref().is_none_or(|password| password.len() <= PASSWORD_BYTES_MAX);
     invalid.check(bounded, "current_password", "is too long");
     invalid.finish()?;
-    if let Some(current) = body.current_password.filter(|_| own) {
+    if own && let Some(current) = body.current_password {
         // Check the current password with throttling, so that a stolen token cannot be used to guess it.
         // Report a wrong password as 403, because the token is valid and 401 would make clients log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {

@@ -164,7 +164,9 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     let images: Vec<Option<&Image>> =
         disks.iter().map(|disk| disk.image.as_deref().and_then(&mut find)).collect();
     invalid.finish()?;
-    if let Some(image) = valid(images.first()).filter(|_| vm.hardware.secure_boot != Some(true)) {
+    if vm.hardware.secure_boot != Some(true)
+        && let Some(image) = valid(images.first())
+    {
         vm.hardware.firmware.get_or_insert(view::image(&call.state, image).firmware);
     }
     let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {

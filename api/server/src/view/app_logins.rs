@@ -59,16 +59,18 @@ pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
 pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: Names) -> Vec<v1::Warning> {
     const CODE: &str = "any_login_accepted";
     let mut warnings = Vec::new();
-    for app in apps.iter().filter(|_| state.level >= Level::FIFTH) {
-        for binding in app.observed_bindings() {
-            let id = app.resource.id;
-            let (name, database) = match names {
-                Names::Told => {
-                    (app.resource.name.to_string(), reference(state, Kind::Database, binding.database).name)
-                }
-                Names::Withheld => (id.to_string(), binding.database.to_string()),
-            };
-            warnings.push(v1::Warning {
+    if state.level >= Level::FIFTH {
+        for app in apps.iter() {
+            for binding in app.observed_bindings() {
+                let id = app.resource.id;
+                let (name, database) = match names {
+                    Names::Told => (
+                        app.resource.name.to_string(),
+                        reference(state, Kind::Database, binding.database).name,
+                    ),
+                    Names::Withheld => (id.to_string(), binding.database.to_string()),
+                };
+                warnings.push(v1::Warning {
                 code: CODE.into(),
                 message: format!(
                     "app {name}: the database {database} accepts any login from it, until all that it uses are found in its files"
@@ -79,6 +81,7 @@ pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: N
                 id: format!("{CODE}:{id}:{}", binding.database),
                 ..Default::default()
             });
+            }
         }
     }
     warnings

@@ -123,8 +123,8 @@ impl TargetView<'_> {
         let (mut deleting, mut is_stuck, mut losses) = (0, false, Vec::new());
         for (key, repository) in state.backups.repositories.iter().filter(|(key, _)| key.target == *self.name)
         {
-            if let Some(project) =
-                key.project.and_then(|id| deleted.get(&id)).filter(|_| !repository.catalog.is_empty())
+            if !repository.catalog.is_empty()
+                && let Some(project) = key.project.and_then(|id| deleted.get(&id))
             {
                 losses.push(format!("the deleted project {project} can no longer be restored from this target, even if it is added again"));
             }
@@ -220,7 +220,9 @@ impl TargetView<'_> {
         let name = self.name;
         let show = format!("See its state: scpctl backup target show {name}");
         let again = format!("Fix that, then: scpctl backup target run {name} --wait");
-        if let Some(hold) = self.hold().filter(|_| self.state.backups.lineage.recovery.is_none()) {
+        if self.state.backups.lineage.recovery.is_none()
+            && let Some(hold) = self.hold()
+        {
             out.add_coded("backup_target_stopped", &hold, &show).about(name);
         }
         self.warn_of_reach(&again, out);
@@ -326,8 +328,8 @@ impl TargetView<'_> {
             out.add_coded("backup_maintenance_failed", &message, &remedy).about(about(key.owner()));
         }
         for (subject, status) in &repository.objects {
-            if let Some(failure) =
-                status.proof_failure.as_ref().filter(|_| self.state.saved_object(*subject).is_some())
+            if let Some(failure) = status.proof_failure.as_ref()
+                && self.state.saved_object(*subject).is_some()
             {
                 let message = message::proof_failed(self.title(*subject), name, names.words(&failure.why));
                 let remedy = format!(

@@ -29,7 +29,7 @@ fn sees_data(call: &Call, operation: &Operation) -> bool {
     if operation.work.is(OperationKind::CityRecovery) {
         return call.allowed(Action::BackupManage, Scope::City);
     }
-    let project = operation.work.project().filter(|_| matches!(operation.work, Work::Workflow(_)));
+    let project = if matches!(operation.work, Work::Workflow(_)) { operation.work.project() } else { None };
     is_own(call, operation)
         && project.is_none_or(|project| call.allowed(Action::ResourceManage, Scope::Project(project)))
 }
@@ -138,7 +138,7 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
 pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let (state, is_running) = (&call.state, operation.phase == OperationPhase::Running);
     let is_here = is_running && operation.runner == call.cluster().node();
-    let live = call.server.shared.runners.live(operation.id).filter(|_| is_here);
+    let live = if is_here { call.server.shared.runners.live(operation.id) } else { None };
     let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
     let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.report.clone());

@@ -40,7 +40,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
     let (id, name) =
         copy.place.server().map(|(id, name)| (id.to_string(), name.to_string())).unwrap_or_default();
     let basis = copy.country.map_or(LegalBasis::None, |country| state.law_in(country).basis.at(period.at));
-    let forbidden = state.forbids_outside(copy, period.now).filter(|_| copy.end.is_none());
+    let forbidden = if copy.end.is_none() { state.forbids_outside(copy, period.now) } else { None };
     let outside = v1::OutsideCopy {
         number,
         reason: match copy.place {
@@ -125,7 +125,7 @@ fn decision_ends(state: &State, copy: &OutsideCopy, country: Country, now: Times
     let LegalBasis::Adequacy { ends: Some(day) } = state.law_in(country).basis else { return None };
     let relies_on_it = state.class_of_outside(copy) >= Some(DataClass::Personal)
         || state.forbids_outside(copy, day.begins()).is_some();
-    ends(&format!("the adequacy decision for {country}"), day.begins(), now).filter(|_| relies_on_it)
+    if relies_on_it { ends(&format!("the adequacy decision for {country}"), day.begins(), now) } else { None }
 }
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {

@@ -76,7 +76,7 @@ fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
 }
 
 pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
-    let added = state.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
+    let added = if root.packages.is_empty() { state.app_settings().roots.get(&root.name) } else { None };
     added.map_or_else(
         || root.recipe().is_some_and(|recipe| recipe.is_end_of_life(state.time)),
         |root| root.is_end_of_life,
@@ -108,7 +108,7 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
     let roots: BTreeSet<RootSpec> = offered.chain(added).chain(to_build.iter().cloned()).collect();
     let named = roots.iter().map(|root| {
         let users = || services.iter().filter(|service| service.root == *root);
-        let built = state.apps.roots.get(root).filter(|_| to_build.contains(root));
+        let built = if to_build.contains(root) { state.apps.roots.get(root) } else { None };
         let lacks_builder = state.builder_of(root).is_none() && due.contains(root);
         v1::AppRuntime {
             building: due.contains(root) && !lacks_builder,

@@ -198,7 +198,7 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     });
     for (node, since) in down.take(WARNINGS_EACH) {
         let name = &node.profile.name;
-        let left_ms = grace_left_ms(node, seen.at).filter(|_| seen.servers_there.contains(&node.id));
+        let left_ms = if seen.servers_there.contains(&node.id) { grace_left_ms(node, seen.at) } else { None };
         let (message, remedy) = match left_ms {
             Some(left_ms) => {
                 let left = health::duration_ms(left_ms);

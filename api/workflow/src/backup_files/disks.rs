@@ -57,7 +57,9 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
     }
     let error = if is_certain {
         order.not_found(path).because("a path starts at the root of its file system, without the mount point")
-    } else if let Some(number) = order.partition.filter(|_| partitions.is_empty()) {
+    } else if partitions.is_empty()
+        && let Some(number) = order.partition
+    {
         Error::not_found(format!("there is no partition {number} with a file system"))
             .remedy("omit --partition")
     } else {

@@ -161,7 +161,9 @@ fn send_entry(
         return Err(io::Error::other("its path is too long"));
     }
     let stat = tree.stat(node)?;
-    if let Some(why) = stat.obstacle.filter(|_| !order.is_listing) {
+    if !order.is_listing
+        && let Some(why) = stat.obstacle
+    {
         return Err(io::Error::other(why));
     }
     let (kind, size) = (stat.file.kind, stat.file.size_bytes);

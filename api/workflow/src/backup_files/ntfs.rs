@@ -71,7 +71,7 @@ impl FileSystem for Ntfs {
         let name = inode.path.rsplit_once('/').map_or(".", |(_, name)| name);
         let is_intact =
             printed.contains(&format!(" '{name}'\n")) && printed.contains("\nEnd of inode reached");
-        if let Some(stat) = parse_stat(&printed).filter(|_| is_intact) {
+        if is_intact && let Some(stat) = parse_stat(&printed) {
             return Ok(stat);
         }
         self.check(&ended)?;
@@ -120,7 +120,7 @@ pub(super) fn parse_stat(text: &str) -> Option<Stat> {
         reparse.map(|_| "only Windows can read it: it is deduplicated, system-compressed or a cloud file");
     let encrypted =
         field(standard, "File attributes:")?.contains("ENCRYPTED").then_some("the guest has encrypted it");
-    let obstacle = filtered.or(encrypted).filter(|_| file.size_bytes > 0);
+    let obstacle = if file.size_bytes > 0 { filtered.or(encrypted) } else { None };
     Some(Stat { file, obstacle })
 }
 

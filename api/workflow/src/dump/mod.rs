@@ -99,7 +99,10 @@ impl DatabaseLogin {
 
     /// Creates a temporary database user if the operation was given no password, and returns that user's login.
     async fn add_temporary_user(&self, host: &dyn Host) -> Result<Option<Self>> {
-        let Some(attempt) = host.attempt().filter(|_| self.password.is_none()) else { return Ok(None) };
+        if self.password.is_some() {
+            return Ok(None);
+        }
+        let Some(attempt) = host.attempt() else { return Ok(None) };
         let (name, password) = (format!("dump-{:08x}", attempt.operation.as_u128() as u32), new_password());
         let login = Self { user: Some(name.clone()), password: Some(password.clone()), ..self.clone() };
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };

@@ -175,7 +175,9 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
         _ => what,
     });
     error.why.extend(why.lines().map(str::to_owned));
-    if let Some(share) = now.spec.persistent_share.as_ref().filter(|_| now.spec.release.is_none()) {
+    if now.spec.release.is_none()
+        && let Some(share) = now.spec.persistent_share.as_ref()
+    {
         error.why.push(format!(
             "the next push finds what this release has written. To discard those files first: \
              scpctl app delete {name} --purge && scpctl share delete {share}"

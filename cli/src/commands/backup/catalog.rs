@@ -67,7 +67,7 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     }
     let client = app.client().await?;
     let project = order.name.as_deref().map_or_else(|| app.project(), |name| app.within(name));
-    let project = project.filter(|_| !order.all_projects);
+    let project = if order.all_projects { None } else { project };
     match client
         .service_backups(&ServiceBackupsQuery { project, name: order.name.clone(), consistency: None })
         .await

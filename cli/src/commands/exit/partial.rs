@@ -186,7 +186,10 @@ impl Snapshots {
 
     /// Ends the operation, unless a repeated export can resume from its snapshots.
     pub async fn end(&self, project: &str, outcome: &Result<()>, app: &App) -> Result<()> {
-        let Some(id) = self.operation.as_ref().filter(|_| self.taken.is_empty()) else { return Ok(()) };
+        if !self.taken.is_empty() {
+            return Ok(());
+        }
+        let Some(id) = self.operation.as_ref() else { return Ok(()) };
         let client = app.client().await?;
         let ended = async {
             match outcome {

@@ -229,7 +229,7 @@ impl Writer<'_> {
                 _ => (Some(protocol), first, last.or(first)),
             };
             let prefix = rule.peer.as_deref().filter(|peer| peer.contains(['/', ':']));
-            let group = rule.peer.as_deref().filter(|_| prefix.is_none());
+            let group = if prefix.is_none() { rule.peer.as_deref() } else { None };
             let body = Body::default()
                 .set("security_group_id", id(GROUP, &it.name))
                 .text("direction", if rule.egress { "egress" } else { "ingress" })
@@ -370,7 +370,9 @@ impl Writer<'_> {
             let mut routers = description.routers.iter().filter(|router| router.spec.way_out);
             let port =
                 port.filter(|port| routers.any(|router| router.spec.networks.contains(&port.spec.network)));
-            if let Some(unrouted) = floating_ip.spec.port.as_ref().filter(|_| port.is_none()) {
+            if port.is_none()
+                && let Some(unrouted) = floating_ip.spec.port.as_ref()
+            {
                 let _ = write!(
                     self.text,
                     "\n# Not attached to port {}, whose network has no gateway.",

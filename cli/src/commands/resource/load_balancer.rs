@@ -267,7 +267,9 @@ async fn finish(resource: &Resource<LoadBalancer>, change: &LoadBalancerChange, 
     for route in &change.add_routes {
         let set =
             certificate::provide(&certificate::host(route), resource.project.as_ref(), None, app).await?;
-        if let Some(set) = set.filter(|_| app.global.wait) {
+        if app.global.wait
+            && let Some(set) = set
+        {
             certificate::issued(&set, app).await?;
         }
     }

@@ -203,7 +203,7 @@ async fn find_if_any<T: ResourceKind>(
 
 /// The project in which to look a name up.
 fn within<T: Shown>(app: &App, name: &str) -> Option<String> {
-    app.within(name).filter(|_| !T::IS_OF_CITY)
+    if T::IS_OF_CITY { None } else { app.within(name) }
 }
 
 /// Creates a resource and shows it.
@@ -222,7 +222,10 @@ pub async fn change<T: Shown>(app: &App, name: &str, change: &T::Change) -> Resu
 /// With `--wait`, waits until a change of an attached resource has been applied to the running VM. A stopped
 /// VM gets the change at its next start.
 async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
-    let Some(vm) = vm.filter(|_| app.global.wait) else { return Ok(()) };
+    if !app.global.wait {
+        return Ok(());
+    }
+    let Some(vm) = vm else { return Ok(()) };
     let client = app.client().await?;
     // The change is already committed, so do not fail because the node restarts: retry this read for the whole wait limit.
     let patient = client.clone().with_deadline(app.deadline().max(app.wait_limit()));

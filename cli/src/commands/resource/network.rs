@@ -195,9 +195,9 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
                 project: project.clone(),
                 network: made.id.clone(),
                 range: range.clone(),
-                gateway: wanted.gateway.clone().filter(|_| at == 0),
+                gateway: if at == 0 { wanted.gateway.clone() } else { None },
                 settings: SubnetSettings {
-                    pools: wanted.pools.clone().filter(|_| at == 0),
+                    pools: if at == 0 { wanted.pools.clone() } else { None },
                     ..SubnetSettings::default()
                 },
                 ..SubnetCreate::default()

@@ -102,7 +102,7 @@ async fn interrupted() -> std::io::Result<()> {
 
 /// The local name for a restored path: its last component or, for the root directory, the name of the backed-up object.
 fn local_name(path: &str, origin: &FilesOrigin) -> String {
-    let windows = from_windows(path).filter(|_| matches!(origin.kind.as_str(), "vm" | "volume"));
+    let windows = if matches!(origin.kind.as_str(), "vm" | "volume") { from_windows(path) } else { None };
     let names = [windows.as_deref().unwrap_or(path), origin.name.as_str()];
     names.into_iter().find_map(|name| Path::new(name).file_name()?.to_str()).unwrap_or("files").to_owned()
 }

@@ -199,7 +199,9 @@ impl Program {
     /// first because it initialises the shared directories.
     pub fn all_services(&self) -> BTreeMap<Name, Service> {
         let mut all = self.services.clone();
-        if let Some(web) = self.routed_service().filter(|_| !self.is_composed()) {
+        if !self.is_composed()
+            && let Some(web) = self.routed_service()
+        {
             for worker in all.values_mut() {
                 worker.depends_on.insert(web.clone(), StartCondition::Started);
             }

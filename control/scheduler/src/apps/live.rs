@@ -35,7 +35,10 @@ impl<'a> Plan<'_, 'a> {
     /// Maintains the live release's instances, unless the next release already has web instances.
     pub(super) fn keep_live(&self, board: &mut Board<'a>) -> Option<AppStep> {
         let status = self.app.status;
-        let number = status.live.filter(|_| self.app.spec.power == Power::Running)?;
+        if self.app.spec.power != Power::Running {
+            return None;
+        }
+        let number = status.live?;
         if status.next.is_some_and(|next| status.web_of(next).next().is_some()) {
             return None;
         }

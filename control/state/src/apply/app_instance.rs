@@ -81,7 +81,7 @@ impl Change<'_> {
             return newest;
         }
         let is_served = self.state.nodes.get(&node).is_some_and(|node| node.app_support.serves(program));
-        newest.filter(|_| !is_served)
+        if is_served { None } else { newest }
     }
 
     /// Runs `steps` without recording events. Used for instances' ports, because a cron job that runs every

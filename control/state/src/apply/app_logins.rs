@@ -35,8 +35,10 @@ impl Effect for NoteLogins {
             logins.clone_from(&app.spec.logins);
         }
         // Once a file states a login, the login ends when the file changes.
-        for scan in self.scans.values().filter(|_| !app.spec.template.program.is_composed()) {
-            logins.logins.retain(|login| !scan.stated.logins.contains(login));
+        if !app.spec.template.program.is_composed() {
+            for scan in self.scans.values() {
+                logins.logins.retain(|login| !scan.stated.logins.contains(login));
+            }
         }
         if logins != app.spec.logins {
             let spec = Spec::App(App { logins, ..app.spec.clone() });

@@ -129,7 +129,7 @@ impl Change<'_> {
             return Err(unfit(format!("the package of {name}"), node, obstacle));
         }
         room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
-        let uploaded_by = user_of(self.actor).filter(|_| self.state.level >= Level::FOURTH);
+        let uploaded_by = if self.state.level >= Level::FOURTH { user_of(self.actor) } else { None };
         let archive = Image { uploaded_by, ..record(asked, self.now()) };
         self.state.compute.images.insert(id, archive);
         self.state.begin_holding(Holding::Image(id), held_by);

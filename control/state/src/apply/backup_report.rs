@@ -383,7 +383,9 @@ impl Repository {
             let since = before.get(snapshot).copied();
             self.status.broken.insert(*snapshot, since.unwrap_or(now));
             let item = self.catalog.get(snapshot).map(|entry| entry.backup.item.subject);
-            if let Some(item) = item.filter(|_| since.is_none()) {
+            if since.is_none()
+                && let Some(item) = item
+            {
                 self.make_due(item);
             }
         }

@@ -151,7 +151,7 @@ impl State {
             {
                 copy.country = settings.country;
             }
-            if let Some(repository) = self.backups.repositories.get_mut(&key).filter(|_| keeps_less) {
+            if keeps_less && let Some(repository) = self.backups.repositories.get_mut(&key) {
                 repository.status.done_at.remove(&RepositoryTask::Prune);
             }
         }
@@ -194,7 +194,9 @@ impl State {
     fn forget_backups(&mut self, key: &RepositoryKey, objects: &[Subject]) -> Verdict {
         refuse(self.deletion_hold(&key.target))?;
         let existing = objects.iter().find_map(|subject| self.saved_object(*subject));
-        if let Some(object) = existing.filter(|_| self.bars_from_target(key, self.time).is_none()) {
+        if let Some(object) = existing
+            && self.bars_from_target(key, self.time).is_none()
+        {
             return Err(message::still_backed_up(object.name).invalid("name"));
         }
         let Some(repository) = self.backups.repositories.get_mut(key) else { return Ok(()) };

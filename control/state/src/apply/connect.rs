@@ -361,7 +361,9 @@ impl Change<'_> {
             self.respec(user.key(), spec);
         }
         let floating = self.state.derived.resources.floating_of.get(&key.id).copied();
-        if let Some(id) = floating.filter(|_| key.kind == Kind::Port) {
+        if key.kind == Kind::Port
+            && let Some(id) = floating
+        {
             let floating = self.state.spec_of::<FloatingIp>(id).cloned().expect(INDEXED);
             let key = ResourceKey { kind: Kind::FloatingIp, id };
             self.respec(key, Spec::FloatingIp(FloatingIp { port: None, ..floating }));

@@ -200,7 +200,7 @@ impl Change<'_> {
         let (epoch, since) = (Epoch(self.index), self.now());
         let takes = self.state.takes_of_member(id);
         let disk = self.state.disk_for(Unit::Member(id), node, takes.disk_mib);
-        let disk = disk.filter(|_| self.state.level >= Level::THIRD);
+        let disk = if self.state.level >= Level::THIRD { disk } else { None };
         let member = Member {
             disk,
             is_encrypted: self

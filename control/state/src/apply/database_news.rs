@@ -19,7 +19,10 @@ impl State {
     /// Whether a member's report contains something relevant that the city does not know yet.
     pub fn is_news(&self, node: NodeId, fact: &MemberFact) -> bool {
         let Some((database, status)) = known(self, fact.database).ok() else { return false };
-        let Some(member) = status.members.get(&node).filter(|_| !status.is_dormant) else { return false };
+        if status.is_dormant {
+            return false;
+        }
+        let Some(member) = status.members.get(&node) else { return false };
         let (phase, message) = phase_of(&fact.run);
         let message = message.map(|message| clipped(message, MESSAGE_BYTES_MAX));
         if member.phase != phase || member.message != message {

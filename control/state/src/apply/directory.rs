@@ -39,7 +39,8 @@ impl Effect for ChangeDirectory {
             );
         } else {
             let target = Target::Entry(key.clone());
-            if let Some(user) = state.referring_to(&target).first().filter(|_| key.kind == EntryKind::Region)
+            if key.kind == EntryKind::Region
+                && let Some(user) = state.referring_to(&target).first()
             {
                 return Err(Rejection::Forbidden { why: format!("{key} is in use by {user}") });
             }

@@ -56,7 +56,9 @@ impl Effect for EraseProject {
         };
         let erasures = &mut change.state.residency.erasures;
         let ended = erasures.iter().filter_map(|(id, erasure)| Some((erasure.removed_at?, *id)));
-        if let Some((_, oldest)) = ended.min().filter(|_| erasures.len() >= ERASURES_MAX) {
+        if erasures.len() >= ERASURES_MAX
+            && let Some((_, oldest)) = ended.min()
+        {
             erasures.remove(&oldest);
         }
         erasures.insert(id, erasure);

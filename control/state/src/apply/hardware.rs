@@ -87,7 +87,8 @@ impl Change<'_> {
     /// Checks that a newly inserted CD image may be stored on the VM's node, because the VM stays there.
     fn may_read_cd(&self, vm: &Vm, hardware: Hardware) -> Verdict {
         let node = vm.node().and_then(|node| self.state.nodes.get(&node));
-        let inserted = hardware.cd_drive.image().filter(|_| hardware.cd_drive != vm.spec.hardware.cd_drive);
+        let inserted =
+            if hardware.cd_drive != vm.spec.hardware.cd_drive { hardware.cd_drive.image() } else { None };
         let Some((node, image)) = node.zip(inserted) else { return Ok(()) };
         match feasibility::ban(self.state, Holding::Image(image), node) {
             Some(obstacle) => Err(unfit(format!("the CD of vm {}", vm.spec.name), node, obstacle)),
@@ -182,7 +183,10 @@ impl Change<'_> {
 
     pub(super) fn store_seen(&mut self, node: NodeId, id: VmId, kind: StoreKind, seen: &FirmwareStore) {
         let is_granted = self.state.firmware_epoch(id, node) == Some(seen.epoch);
-        let Some(vm) = self.state.compute.vms.get_mut(&id).filter(|_| is_granted) else { return };
+        if !is_granted {
+            return;
+        }
+        let Some(vm) = self.state.compute.vms.get_mut(&id) else { return };
         let store = vm.control.stores.get_mut(kind);
         let fits = (1..=STORE_BYTES_MAX).contains(&seen.contents.0.len());
         if fits && store.serial == seen.serial && store.epoch <= seen.epoch {

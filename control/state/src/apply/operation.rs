@@ -331,7 +331,9 @@ impl Change<'_> {
             let ended = &mut self.state.operations.ended;
             let oldest =
                 ended.values().min_by_key(|operation| operation.ended_at).map(|operation| operation.id);
-            if let Some(oldest) = oldest.filter(|_| ended.len() >= OPERATIONS_ENDED_MAX) {
+            if ended.len() >= OPERATIONS_ENDED_MAX
+                && let Some(oldest) = oldest
+            {
                 ended.remove(&oldest);
             }
         }

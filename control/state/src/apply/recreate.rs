@@ -242,7 +242,9 @@ impl Change<'_> {
                 .spec_of::<Volume>(key.id)
                 .filter(|volume| is_new || volume.vm == Some(id))
                 .copied();
-            if let Some(disk) = disk.filter(|_| key.kind == Kind::Volume) {
+            if key.kind == Kind::Volume
+                && let Some(disk) = disk
+            {
                 let spec = Spec::Volume(Volume { vm: Some(id), is_root: Some(key) == root, ..disk });
                 self.replace_resource(Resource {
                     spec,

@@ -153,7 +153,7 @@ fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
         Subject::Resource(key) => {
             let resource = state.resources.get(&key)?;
             let holds_data = matches!(resource.spec, Spec::Volume(_) | Spec::Database(_));
-            resource.project.filter(|_| holds_data)
+            if holds_data { resource.project } else { None }
         }
         Subject::City
         | Subject::Node(_)

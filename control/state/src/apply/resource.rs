@@ -42,7 +42,9 @@ impl Effect for CreateResource {
         if matches!(&self.spec, Spec::Volume(volume) if volume.is_root) {
             return Err(invalid("is_root", "the disk that a VM boots from is made with the VM"));
         }
-        if let Some(project) = self.project.filter(|_| super::connect::needs_home(&self.spec)) {
+        if let Some(project) = self.project
+            && super::connect::needs_home(&self.spec)
+        {
             return change.create_at_home(self, project);
         }
         change.create_resource(self.clone(), None)

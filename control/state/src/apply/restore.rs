@@ -43,7 +43,9 @@ impl Change<'_> {
         let (key, name) = (resource.key(), resource.name.clone());
         let project = resource.project.expect("kinds with a trash belong to projects");
         self.state.may_add(key.kind, Some(project), &name)?;
-        if let Some(why) = self.state.obstacle_to_waking(key.id).filter(|_| key.kind == Kind::Database) {
+        if key.kind == Kind::Database
+            && let Some(why) = self.state.obstacle_to_waking(key.id)
+        {
             return Err(Rejection::NoRoom { what: format!("database {name}"), why });
         }
         restored::forget_lost_networks(self.state, project, &mut resource.spec);
@@ -95,7 +97,7 @@ impl Change<'_> {
         for part in &vm.parts {
             let is_free =
                 !self.state.resources.contains_key(&ResourceKey { kind: part.spec.kind(), id: part.id });
-            if let Some(spec) = restored::part(self.state, project, part.spec.clone()).filter(|_| is_free) {
+            if is_free && let Some(spec) = restored::part(self.state, project, part.spec.clone()) {
                 self.make(part.id, project, &renamed(&part.name), spec, Some(id))?;
             }
         }
@@ -154,9 +156,10 @@ impl Change<'_> {
         change: impl FnOnce(Spec) -> Option<Spec>,
     ) {
         let Ok(before) = self.state.known_resource(key) else { return };
-        let Some(spec) = change(before.spec.clone()).filter(|_| before.project == Some(project)) else {
+        if before.project != Some(project) {
             return;
-        };
+        }
+        let Some(spec) = change(before.spec.clone()) else { return };
         let draft =
             Draft { id: key.id, name: &before.name, project: before.project, before: Some(&before.spec) };
         if let Ok(spec) = resources::complete(self.state, &draft, spec) {

@@ -53,9 +53,7 @@ impl Change<'_> {
         for root in unused.cloned().collect::<Vec<_>>() {
             self.state.apps.roots.remove(&root);
         }
-        if let Some(Software::Engine(engine)) =
-            root.recipe().map(|recipe| recipe.software).filter(|_| was_missing)
-        {
+        if was_missing && let Some(Software::Engine(engine)) = root.recipe().map(|recipe| recipe.software) {
             self.refresh_members(|database| database.engine == engine);
         }
     }

@@ -45,7 +45,9 @@ fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_
             if let Some(resource) = state.resources.get_mut(key) {
                 Arc::make_mut(resource).replace_secrets(replace);
             }
-            if let Some(status) = state.apps.statuses.get_mut(&key.id).filter(|_| key.kind == Kind::App) {
+            if key.kind == Kind::App
+                && let Some(status) = state.apps.statuses.get_mut(&key.id)
+            {
                 Arc::make_mut(status).replace_secrets(replace);
                 status.releases.values().try_for_each(|release| template_fits(level, &release.template))?;
             }

@@ -126,7 +126,9 @@ impl Effect for SetDormant {
         if !change.state.is_trashed(Unit::Member(self.database).subject()) {
             return Err(stale("it is not in the trash"));
         }
-        if let Some(why) = change.state.obstacle_to_waking(self.database).filter(|_| !self.is_dormant) {
+        if !self.is_dormant
+            && let Some(why) = change.state.obstacle_to_waking(self.database)
+        {
             return Err(stale(why));
         }
         change.set_dormant(self.database, self.is_dormant);

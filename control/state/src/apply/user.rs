@@ -115,7 +115,9 @@ impl Effect for UpdateUser {
             person_fits(change.state, self.id, person)?;
             changed.person.clone_from(person);
         }
-        if let Some(account) = user.external.as_ref().filter(|_| changed != *user) {
+        if changed != *user
+            && let Some(account) = user.external.as_ref()
+        {
             return Err(message::managed_by_provider(&user.name, &account.provider).invalid("user"));
         }
         changed.external.iter_mut().for_each(|account| account.has_left &= self.enabled.is_none());

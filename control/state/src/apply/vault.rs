@@ -186,7 +186,8 @@ impl Change<'_> {
         let key = ResourceKey { kind: Kind::Volume, id };
         let resource = self.state.known_resource(key)?;
         let is_lost = self.state.storage.volumes.get(&id).is_some_and(|status| status.is_lost());
-        let known = self.state.spec_of::<Volume>(id).copied().zip(resource.project).filter(|_| is_lost);
+        let known =
+            if is_lost { self.state.spec_of::<Volume>(id).copied().zip(resource.project) } else { None };
         let (before, project) = known.ok_or_else(|| stale("the volume is not lost"))?;
         let mut volume = Volume { image: None, reverts: before.reverts + 1, ..before };
         if let Some((image, content)) = image {

@@ -59,7 +59,9 @@ impl Change<'_> {
     /// positions.
     pub(super) fn record_disk_slots(&mut self, vm: VmId) {
         let (slots, level) = (self.state.disk_slots(vm), self.state.level);
-        if let Some(vm) = self.state.compute.vms.get_mut(&vm).filter(|_| level >= Level::THIRD) {
+        if level >= Level::THIRD
+            && let Some(vm) = self.state.compute.vms.get_mut(&vm)
+        {
             vm.control.disk_slots = slots;
         }
     }

@@ -149,7 +149,9 @@ impl Change<'_> {
             }
         }
         let used = before.base_image().filter(|_| self.state.restored_mib(id).is_none());
-        if let Some(image) = used.filter(|_| volume.base_image().is_none()) {
+        if let Some(image) = used
+            && volume.base_image().is_none()
+        {
             let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
             nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
         }
@@ -192,7 +194,9 @@ impl Change<'_> {
         // An eviction on a node that is down blocks no head elsewhere, but that node must stop its old head
         // before it gets a new one.
         let wanted = wanted.filter(|node| !self.state.evictions.contains_key(&(*node, Unit::Head(id))));
-        if let Some(node) = wanted.filter(|_| self.state.holdout(Unit::Head(id)).is_none()) {
+        if let Some(node) = wanted
+            && self.state.holdout(Unit::Head(id)).is_none()
+        {
             self.open(id, node, Epoch(self.index));
         }
     }

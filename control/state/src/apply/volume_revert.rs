@@ -64,7 +64,9 @@ impl Change<'_> {
     /// Call before a volume's spec gets another image. Replicas that hold snapshots are kept, and overwritten
     /// with the new contents.
     pub(super) fn start_from(&mut self, volume: ResourceId, image: Option<ImageId>) {
-        if let Some(image) = image.filter(|_| self.state.dependent_image(volume).is_some()) {
+        if let Some(image) = image
+            && self.state.dependent_image(volume).is_some()
+        {
             let former = self.state.base_image_of(volume);
             self.revert_status(volume).former_image = former;
             self.write_image(volume, image);

@@ -85,9 +85,11 @@ impl State {
         let was_admin = user.city_roles.contains(&CityRole::Admin);
         let is_admin = update.city_roles.as_ref().map_or(was_admin, |roles| roles.contains(&CityRole::Admin));
         let gains = is_admin && (!was_admin || !user.enabled && update.enabled == Some(true));
-        let admin = self
-            .need(None, Guarded::Grant, subject, format!("make {title} an administrator"))
-            .filter(|_| gains);
+        let admin = if gains {
+            self.need(None, Guarded::Grant, subject, format!("make {title} an administrator"))
+        } else {
+            None
+        };
         let raised =
             update.grants.iter().filter(|(project, role)| **role > user.grants.get(project).copied());
         let roles =

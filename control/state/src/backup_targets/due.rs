@@ -200,7 +200,10 @@ impl State {
 
     fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
         let is_open = self.sending_hold(key, now).is_none();
-        let target = self.backups.targets.get(&key.target).filter(|_| is_open)?;
+        if !is_open {
+            return None;
+        }
+        let target = self.backups.targets.get(&key.target)?;
         let (repository, has_worker) =
             (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());
         Some(Plan { state: self, target, repository, has_worker, now })

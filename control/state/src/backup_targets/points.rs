@@ -205,7 +205,10 @@ impl State {
     /// A repository's backups by object; `None` if it does not exist or its project is erased.
     pub fn backup_history(&self, key: &RepositoryKey) -> Option<BackupHistory<'_>> {
         let is_erased = key.project.is_some_and(|project| self.residency.erasures.contains_key(&project));
-        let (key, repository) = self.backups.repositories.get_key_value(key).filter(|_| !is_erased)?;
+        if is_erased {
+            return None;
+        }
+        let (key, repository) = self.backups.repositories.get_key_value(key)?;
         let mut entries: Vec<&CatalogEntry> = repository.catalog.values().map(|entry| &**entry).collect();
         entries.sort_by_key(|entry| (entry.backup.at, entry.backup.data_bytes));
         let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
@@ -249,7 +252,7 @@ impl State {
                 if object.kind == query.kind && history.is_named(object.subject, query.name) {
                     missing = Unresolved::NoPoint;
                     let point = history.point(object.subject, query.to);
-                    let newest = point.as_ref().filter(|_| query.to.is_none());
+                    let newest = if query.to.is_none() { point.as_ref() } else { None };
                     let earlier = newest.and_then(|point| history.before_emptying(point));
                     points.extend(earlier.or(point));
                 }

@@ -75,7 +75,9 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     let counted = |database: &Database| state.without_shared_vcpus(takes(database), database.members.into());
     let (takes, took) = (counted(&asked), before.map(counted).unwrap_or_default());
     quota_suffices(state, draft.project, takes.minus(took))?;
-    if let Some(before) = before.filter(|_| state.level >= Level::THIRD) {
+    if state.level >= Level::THIRD
+        && let Some(before) = before
+    {
         super::beside_trash(state, |state| {
             has_room_to_grow(state, draft.id, before.resources, asked.resources)
         })?;
@@ -105,7 +107,10 @@ fn has_room_to_grow(
     });
     let lacks: Vec<String> = lacks.collect();
     let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
-    let Some(database) = database.filter(|_| !lacks.is_empty()) else { return Ok(()) };
+    if lacks.is_empty() {
+        return Ok(());
+    }
+    let Some(database) = database else { return Ok(()) };
     Err(Rejection::NoRoom {
         what: format!("database {}", database.name),
         why: format!("its members grow where they are, and {}", lacks.join(", and ")),

@@ -124,7 +124,7 @@ pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) ->
         if routes.iter().filter(|other| other.to == to).count() > 1 {
             return Some(format!("{to} has more than one route"));
         }
-        state.outside_reason(&router.networks, to).filter(|_| !before.contains(route))
+        if before.contains(route) { None } else { state.outside_reason(&router.networks, to) }
     };
     routes.iter().find_map(refusal).map_or(Ok(()), |why| Err(invalid("routes", why)))
 }

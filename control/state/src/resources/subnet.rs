@@ -93,13 +93,15 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
     if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
         return Err(invalid("range", format!("{range} {why}")));
     }
-    if let Some(conflict) = state.subnet_conflict(asked).filter(|_| state.level >= Level::THIRD) {
+    if state.level >= Level::THIRD
+        && let Some(conflict) = state.subnet_conflict(asked)
+    {
         let why = "floating IPs would not answer clients from there; choose another range";
         return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
     }
     let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
-    if let Some(other) =
-        subnets(state, asked.network).find(same_family).filter(|_| state.level < Level::THIRD)
+    if state.level < Level::THIRD
+        && let Some(other) = subnets(state, asked.network).find(same_family)
     {
         let family = if range.is_ipv4() { "IPv4" } else { "IPv6" };
         return Err(invalid("range", format!("the network has {} of {family} already", other.range)));
@@ -134,7 +136,7 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
         return Err(invalid("routes", "DHCP delivers host routes for IPv4 only"));
     }
     let hosts = AddressPool::hosts_of(*range).expect("a subnet has addresses for hosts");
-    let gateway = subnet.gateway.filter(|_| !options.has_no_gateway);
+    let gateway = if options.has_no_gateway { None } else { subnet.gateway };
     for (at, pool) in options.pools.iter().enumerate() {
         let overlaps = |other: &AddressPool| other.first <= pool.last && pool.first <= other.last;
         let why = match () {

@@ -181,7 +181,7 @@ impl State {
         {
             return stopped;
         }
-        if let Some((_, route)) = routed.filter(|_| !is_inside) {
+        if !is_inside && let Some((_, route)) = routed {
             return Trace::Routed(route);
         }
         if is_inside {
@@ -369,7 +369,10 @@ impl State {
 
     fn trace_in(&self, from: IpAddr, to: VmId, payload: Payload) -> Trace {
         let public = self.public_port(to, payload);
-        if let Some((port, spec, _)) = self.bridged_port(to).filter(|_| public.is_none() && from.is_ipv4()) {
+        if public.is_none()
+            && from.is_ipv4()
+            && let Some((port, spec, _)) = self.bridged_port(to)
+        {
             return self.judge(port, spec, Packet { from, payload });
         }
         match public {

@@ -182,7 +182,10 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
         })
         .collect();
     let volume = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
-    let Some(volume) = volume.filter(|_| !lacks.is_empty()) else { return Ok(()) };
+    if lacks.is_empty() {
+        return Ok(());
+    }
+    let Some(volume) = volume else { return Ok(()) };
     Err(Rejection::NoRoom {
         what: format!("volume {}", volume.name),
         why: format!("it would grow by {growth_mib} MiB, and {}", lacks.join(", and ")),
@@ -213,9 +216,10 @@ pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), 
 /// same applies to nodes that have yet to remove an earlier placement of the VM.
 fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let vm = asked.vm.and_then(|vm| state.compute.vms.get(&vm));
-    let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.projects.is_empty()) else {
+    if state.residency.projects.is_empty() {
         return Ok(());
-    };
+    }
+    let Some((vm, project)) = vm.zip(draft.project) else { return Ok(()) };
     let parts = state.volume_parts(project, draft.id, asked);
     let holding = Holding::Unit(Unit::Vm(vm.id));
     let has_it = |node: &&Node| {

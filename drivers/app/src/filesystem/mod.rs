@@ -94,7 +94,7 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
         code.context(if is_image { "cannot unpack the image" } else { "cannot unpack the package" })?;
     disk::create(spec).await.context("cannot create the instance's disk")?;
     let mut added_root = None;
-    if let Some((digest, archive)) = spec.order.root.zip(spec.inputs.root.as_ref()).filter(|_| !is_image) {
+    if !is_image && let Some((digest, archive)) = spec.order.root.zip(spec.inputs.root.as_ref()) {
         let root = unpack_root(&spec.config, digest, archive).await;
         added_root = Some(root.context("cannot unpack the runtime")?);
     }
@@ -119,7 +119,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let (content, code, image) = select_code(spec, code)?;
     let (root_dir, is_image) = (paths.root(), content != Content::Package);
     fs::create_dir(&root_dir)?;
-    let kept = kept_root::name(order, image.as_ref()).filter(|_| order.work != Work::Stage);
+    let kept = if order.work != Work::Stage { kept_root::name(order, image.as_ref()) } else { None };
     let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"), image.as_ref())).transpose();
     let lock = lock.context("cannot mount the image's files from the share")?;
     if is_image && lock.is_none() {

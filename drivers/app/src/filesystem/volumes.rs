@@ -96,7 +96,7 @@ fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
         let account = Account::find(&tree, image.user.as_deref().unwrap_or_default());
         let user = account.context(format_args!("service {name}"))?.user;
         for (target, mount) in mounts_of(name, &services[name], &image)? {
-            let seed = tree.dir(target).ok().filter(|_| mount.is_seeded);
+            let seed = if mount.is_seeded { tree.dir(target).ok() } else { None };
             let writer = (!mount.is_read_only).then_some((user.uid, user.gid));
             all.extend(mount.source.map(|source| Usage { source, seed, writer }));
         }

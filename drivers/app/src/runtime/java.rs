@@ -70,9 +70,10 @@ pub(super) async fn build_script(site: &Site<'_>, launch: &mut Launch) -> io::Re
     let program = &site.spec.order.program;
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
     let war = [("app.war", "app.war"), ("WEB-INF", ".")].into_iter().find(|(name, _)| has(name));
-    let Some((_, war)) = war.filter(|_| program.command.is_none() && program.build_command.is_none()) else {
+    if program.command.is_some() || program.build_command.is_some() {
         return Ok("");
-    };
+    }
+    let Some((_, war)) = war else { return Ok("") };
     if uses_javax(site, war, Vec::new()).await? {
         let tool = migration_tool(&site.files.programs);
         let tool = tool.ok_or_else(|| io::Error::other("the runtime lacks tomcat-jakartaee-migration"))?;

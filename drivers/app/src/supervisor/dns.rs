@@ -125,7 +125,9 @@ pub(super) fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     reply[2] = 0x80 | (query[2] & 0x01);
     reply[3] = 0x80 | if address.is_some() { NO_ERROR } else { SERVER_FAILURE };
     reply[6..HEADER_BYTES].fill(0);
-    if let Some(address) = address.filter(|_| query.ends_with(&IPV4_QUESTION)) {
+    if query.ends_with(&IPV4_QUESTION)
+        && let Some(address) = address
+    {
         reply[7] = 1;
         reply.extend(IPV4_RECORD.into_iter().chain(address.octets()));
     }

@@ -83,7 +83,10 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
 /// be under Compose. The warning is logged only for a new release.
 pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let (order, dir) = (&instance.spec.order, instance.paths.local_share());
-    let Some(service) = instance.spec.member().filter(|_| !order.waits_for_services) else { return Ok(()) };
+    if order.waits_for_services {
+        return Ok(());
+    }
+    let Some(service) = instance.spec.member() else { return Ok(()) };
     let (own, prefix) = (kept_root::name(order, files.image.as_ref()), kept_root::prefix(order));
     let search = move || {
         let tree = Tree::without_links(&dir, None).ok()?;
@@ -121,10 +124,10 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
     let tree = Tree::without_links(share, None)?;
     let Some(id) = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{CURRENT}")))? else { return Ok(None) };
     let is_id = id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let Some(dir) = tree.dir(kept_root::upper(&id)).ok().filter(|_| is_id && next.as_ref() != Some(&id))
-    else {
+    if !is_id || next.as_ref() == Some(&id) {
         return Ok(None);
-    };
+    }
+    let Ok(dir) = tree.dir(kept_root::upper(&id)) else { return Ok(None) };
     let on_share = |path: &Path| format!("{DIRECTORY}/{PATHS}{}", path.display());
     let volumes = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{id}/{VOLUMES}")))?.unwrap_or_default();
     let is_dropped =
@@ -148,7 +151,7 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
 /// Returns the mounts that let a task see the files written to other images' roots.
 pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Result<Vec<Mount>> {
     let order = &instance.spec.order;
-    let own = kept_root::name(order, files.image.as_ref()).filter(|_| order.work != Work::Web);
+    let own = if order.work != Work::Web { kept_root::name(order, files.image.as_ref()) } else { None };
     let Some((own, share)) = own.zip(order.local_share()) else { return Ok(Vec::new()) };
     let dir = instance.spec.share_dir(share)?;
     let prefix = kept_root::prefix(order);

@@ -234,7 +234,7 @@ impl Server {
         let has_written = !matches!(*method, Method::GET | Method::HEAD)
             || response.headers().contains_key(header::SET_COOKIE);
         self.syncer.iter().for_each(|syncer| syncer.sync_soon());
-        if let Some(syncer) = self.syncer.clone().filter(|_| has_written) {
+        if has_written && let Some(syncer) = self.syncer.clone() {
             syncer.sync().await?;
             if !response.body().is_end_stream() {
                 return Ok(response.map(|body| synced_at_end(body, syncer)));
@@ -332,7 +332,8 @@ impl Connection {
             self.upstream.lock().await.take();
             return Ok(empty(StatusCode::FORBIDDEN));
         }
-        if let Some(location) = response.headers_mut().get_mut(header::LOCATION).filter(|_| is_stripped)
+        if is_stripped
+            && let Some(location) = response.headers_mut().get_mut(header::LOCATION)
             && let Some(moved) = with_prefix(location, host.as_ref(), &front.prefix)
         {
             *location = value(&moved)?;
@@ -344,7 +345,7 @@ impl Connection {
         let client =
             request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
         let source = visitors::source(request.headers(), self.server.instance.network.address);
-        let source = source.filter(|_| !self.server.expects_proxy);
+        let source = if self.server.expects_proxy { None } else { source };
         let mut upstream = self.upstream.lock().await;
         if let Some(open) = upstream.as_mut()
             && (open.source != source || open.sender.ready().await.is_err())
@@ -356,7 +357,9 @@ impl Connection {
             None => upstream.insert(Upstream { sender: self.connect(source).await?, source }),
         };
         let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
-        if let Some(client) = client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS
+            && let Some(client) = client
+        {
             let process = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 let (client, process) = tokio::try_join!(client, process).map_err(io::Error::other)?;

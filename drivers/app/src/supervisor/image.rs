@@ -90,7 +90,10 @@ pub(super) struct EntryPoint {
 impl EntryPoint {
     pub(super) fn of(instance: &Arc<Instance>, files: &Filesystem) -> Option<Self> {
         let order = &instance.spec.order;
-        let image = files.image.as_ref().filter(|_| files.account.is_some() && order.work == Work::Web)?;
+        if files.account.is_none() || order.work != Work::Web {
+            return None;
+        }
+        let image = files.image.as_ref()?;
         image.reference.iter().for_each(|reference| instance.log.note(&format!("image {reference}")));
         let stated = image.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let word = stated.to_uppercase();
@@ -101,10 +104,11 @@ impl EntryPoint {
             instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
         }
         let is_unrouted = order.own_service().is_some_and(|service| service.http_port.is_none());
-        let check = image
-            .healthcheck
-            .as_ref()
-            .filter(|_| is_unrouted || order.program.health.kind == HealthKind::Automatic);
+        let check = if is_unrouted || order.program.health.kind == HealthKind::Automatic {
+            image.healthcheck.as_ref()
+        } else {
+            None
+        };
         Some(Self {
             ports: image.tcp_ports(),
             stop_signal: found.map_or(Signal::TERM, |it| it.1),
@@ -194,7 +198,9 @@ impl Check {
         let result = tokio::spawn(execute(self.instance.clone(), process, self.timeout)).await;
         let error = result.unwrap_or_else(|error| Err(error.into())).err();
         let why = error.map(|error| format!("the image's HEALTHCHECK failed: {error}"));
-        if let Some(why) = why.as_ref().filter(|_| last.is_none_or(|(_, before)| before.is_none())) {
+        if let Some(why) = why.as_ref()
+            && last.is_none_or(|(_, before)| before.is_none())
+        {
             self.instance.log.note(why);
         }
         self.last.set(Some((Instant::now(), why.clone())));

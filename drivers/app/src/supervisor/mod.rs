@@ -225,7 +225,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     city::follow(instance, &files)?;
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
     dns::listen(instance, files.image.as_ref()).context("cannot listen for DNS in the sandbox")?;
-    let service_image = files.image.clone().filter(|_| spec.order.program.is_composed());
+    let service_image = if spec.order.program.is_composed() { files.image.clone() } else { None };
     // Listen for SMTP, unless the service's image exposes that port because it is a mail server itself.
     if !service_image.as_ref().is_some_and(|image| image.tcp_ports().contains(&mail::PORT)) {
         mail::listen(instance).context("cannot listen for mail in the sandbox")?;

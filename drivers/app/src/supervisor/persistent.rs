@@ -76,7 +76,10 @@ fn register(instance: &Instance, share: &LocalShare) -> io::Result<()> {
 /// Stages or merges the release, as requested. An image has no files to merge.
 pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
-    let Some(conflicts) = order.merge.filter(|_| files.image.is_none()) else { return Ok(()) };
+    if files.image.is_some() {
+        return Ok(());
+    }
+    let Some(conflicts) = order.merge else { return Ok(()) };
     let label = format!("release-{}-{}", order.release, order.key.epoch.0);
     let release = Release { code: order.code.to_string(), conflicts, label };
     let operation =

@@ -20,7 +20,10 @@ pub(super) fn offer(instance: &Instance, launch: &mut Launch) -> io::Result<()> 
     let is_wanted = matches!(order.work, Work::Build(_))
         && !order.is_isolated
         && !VARIABLES.iter().any(|name| order.env.contains_key(*name));
-    let Some(card) = order.card.as_ref().filter(|_| is_wanted) else { return Ok(()) };
+    if !is_wanted {
+        return Ok(());
+    }
+    let Some(card) = order.card.as_ref() else { return Ok(()) };
     let Some(mut direct) = city::read(instance).proxy_exceptions else { return Ok(()) };
     direct.extend(["localhost", "127.0.0.1", card.domain.as_str()].map(str::to_owned));
     direct.extend(

@@ -42,7 +42,9 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         format!("/proc/{}/fd/{}/console.sock", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&dir));
     let process = &prepared.launch.process;
     let entered = running_service(instance)?;
-    if let Some(name) = instance.spec.named_service.as_ref().filter(|_| entered.is_none()) {
+    if entered.is_none()
+        && let Some(name) = instance.spec.named_service.as_ref()
+    {
         let note = format!("Service {name} is not running. This is a new sandbox with its files.\r\n");
         client.write_all(note.as_bytes()).await?;
     }

@@ -242,7 +242,9 @@ impl<'a> Watch<'a> {
                     answer
                 }
             };
-            if let Some(why) = answer.as_ref().filter(|_| answer != complaint) {
+            if answer != complaint
+                && let Some(why) = answer.as_ref()
+            {
                 self.instance.log.note(&format!("health check: {why}"));
             }
             complaint = answer;
@@ -311,7 +313,9 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;
     }
-    if let Some(service) = instance.spec.order.own_service().filter(|_| instance.spec.member().is_some()) {
+    if let Some(service) = instance.spec.order.own_service()
+        && instance.spec.member().is_some()
+    {
         return super::service::stop(service, prepared).await;
     }
     // Timeouts below are ignored, because the caller kills any remaining processes.

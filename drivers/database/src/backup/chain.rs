@@ -83,10 +83,11 @@ impl Chain {
         let ChainRange { from, until, .. } = span.range;
         let moment = to.unwrap_or(until);
         let lacks_end = to.is_none() && matches!(catalog.plan(None), Err(Refusal::Gap { .. }));
-        let proof = span
-            .checkpoints()
-            .find(|checkpoint| time_of(checkpoint) >= moment)
-            .filter(|_| moment >= from && !lacks_end);
+        let proof = if moment >= from && !lacks_end {
+            span.checkpoints().find(|checkpoint| time_of(checkpoint) >= moment)
+        } else {
+            None
+        };
         let proof = proof.ok_or(OutOfRange { nearest: Some(moment.clamp(from, until)) })?;
         (span.range.until, span.range.position) = (time_of(proof), number_of(proof));
         let needed = span.catalog();

@@ -82,7 +82,10 @@ impl Keeping {
             let newest = current.catalog.newest_full().map(time_of);
             let (started_at, requested_after) = (now(), self.wanted.borrow().full_after);
             let marker = choose(&current.catalog, requested_after, started_at);
-            let Some(marker) = marker.filter(|_| failed_with != newest) else { continue };
+            if failed_with == newest {
+                continue;
+            }
+            let Some(marker) = marker else { continue };
             self.verify_all(&current.catalog, &mut verification).await;
             let trial = Trial {
                 vaults: self.vaults.clone(),

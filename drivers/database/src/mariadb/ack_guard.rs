@@ -134,9 +134,10 @@ impl Monitor {
     fn count_now(&self) -> io::Result<Option<u64>> {
         let mut offloaded_until = lock(&self.offloaded_until);
         let started_at = Instant::now();
-        let Some(counter) = self.counter.as_ref().filter(|_| *offloaded_until <= started_at) else {
+        if *offloaded_until > started_at {
             return Ok(None);
-        };
+        }
+        let Some(counter) = self.counter.as_ref() else { return Ok(None) };
         let count = counter.value()?;
         if started_at.elapsed() > SLOW_READ {
             *offloaded_until = Instant::now() + OFFLOADED_FOR;

@@ -87,7 +87,8 @@ impl MariaDb {
         };
         let position = self.received(replica.as_ref()).await?.max(applied);
         // Ignore errors, so that the position is returned even when the primary is gone.
-        if let Some(replica) = replica.filter(|_| is_following)
+        if is_following
+            && let Some(replica) = replica
             && let Ok(answer) = self.inquire(Some(position)).await
             && self.is_to_join(&replica, &answer)
         {

@@ -65,7 +65,7 @@ impl Member {
         let is_here = sources.as_ref().is_some_and(|sources| sources.newest().and_then(revision) == wanted);
         let chosen = sources.and_then(|sources| sources.choose(order, &order.version, true));
         self.has_new_root = chosen.is_some_and(|chosen| revision(&chosen.root) == wanted);
-        self.refused_root = wanted.filter(|_| is_here && !self.has_new_root);
+        self.refused_root = if is_here && !self.has_new_root { wanted } else { None };
     }
 
     /// Whether an update of the node's packages has replaced the program that runs, or one of its libraries.

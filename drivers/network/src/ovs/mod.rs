@@ -383,7 +383,10 @@ impl TunnelLayer for Ovs {
             self.check_outage()?;
             let seen = flows::parse(&list_flows(&flows::of_tunnel(id))?, &names::ovs_port(id));
             let is_other_end_down = row.has_flag("UP") && !row.has_flag("LOWER_UP");
-            let Some(local) = seen.local.filter(|_| !is_other_end_down) else { continue };
+            if is_other_end_down {
+                continue;
+            }
+            let Some(local) = seen.local else { continue };
             tunnels.insert(row.name().into(), Tunnel { router, id, local });
             let remote = |(mac, node)| (Remote { link: row.name().into(), mac }, node);
             destinations.extend(seen.destinations.into_iter().map(remote));

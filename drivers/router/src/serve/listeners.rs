@@ -91,15 +91,17 @@ impl Listeners {
         let (table, is_retired) = (server.table(), server.retired.is_cancelled());
         let mut ids = BTreeMap::new();
         let mut wanted = BTreeMap::new();
-        for endpoint in table.services.keys().filter(|_| !is_retired) {
-            match endpoint
-                .namespace
-                .as_deref()
-                .map(|namespace| *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)))
-            {
-                Some(None) => None,
-                id => wanted.insert(endpoint, id.flatten()),
-            };
+        if !is_retired {
+            for endpoint in table.services.keys() {
+                match endpoint
+                    .namespace
+                    .as_deref()
+                    .map(|namespace| *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)))
+                {
+                    Some(None) => None,
+                    id => wanted.insert(endpoint, id.flatten()),
+                };
+            }
         }
         let is_stale = |(endpoint, listener): &(&Endpoint, &Listener)| {
             wanted.get(endpoint) != Some(&listener.bound.namespace_id)

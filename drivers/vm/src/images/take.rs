@@ -175,7 +175,10 @@ fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal
 fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     const TABLE: std::ops::Range<usize> = 446..510;
     let is_partitioned = head.get(510..512) == Some(&[0x55, 0xaa]);
-    let table = head.get(TABLE).filter(|_| is_partitioned)?;
+    if !is_partitioned {
+        return None;
+    }
+    let table = head.get(TABLE)?;
     let sectors = |entry: &[u8]| {
         let number =
             |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)));

@@ -144,7 +144,7 @@ fn fact(name: &str, found: &Found) -> Fact {
             generation: record.generation,
             reboots: record.reboots,
             run: found.state.run(record.power),
-            started_at: record.started_at.filter(|_| found.state.has_a_guest()),
+            started_at: if found.state.has_a_guest() { record.started_at } else { None },
             was_forced: found.state == State::Off(Off::Forced),
             is_held: found.is_held,
             cpu: record.cpu,

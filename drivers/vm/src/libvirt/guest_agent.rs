@@ -53,7 +53,7 @@ pub(super) fn thaw_abandoned(config: &HypervisorConfig) {
     for marker in paths.filter(|path| path.extension().is_some_and(|extension| extension == MARKER)) {
         let vm = marker.file_stem().and_then(|stem| stem.to_str()?.parse::<VmId>().ok());
         let is_abandoned = fs::File::open(&marker).and_then(|file| lock(file, &marker)).is_ok();
-        if let Some(vm) = vm.filter(|_| is_abandoned) {
+        if is_abandoned && let Some(vm) = vm {
             let started = start(config, THAW, vm).map(drop);
             tracing::warn!(%vm, ?started, "the process that froze a guest has ended; another one thaws it");
         }
@@ -120,9 +120,10 @@ impl Agent<'_> {
     fn freeze(&self, marker: &Path) -> io::Result<()> {
         virt::error::clear_error_callback();
         // A guest without an agent is left alone, and so is one that somebody else has frozen.
-        let Some(instance) = self.instance().ok().flatten().filter(|_| self.is_thawed()) else {
+        let Some(instance) = self.instance().ok().flatten() else { return Ok(()) };
+        if !self.is_thawed() {
             return Ok(());
-        };
+        }
         let _lock = lock(scp_host::file::create_private(marker)?, marker)?;
         let count = self.request("guest-fsfreeze-freeze", FREEZE_MAX).and_then(|count| count.as_u64());
         let was_released = count.is_some_and(|count| count > 0) && print(FROZEN) && wait_for_release();

@@ -95,10 +95,12 @@ fn module_file(index: &Index<'_>, base: &str, module: &str) -> Option<String> {
 
 fn read(index: &Index<'_>, base: &str, file: &str, depth: usize, settings: &mut Assignments) {
     let text = index.text(file);
-    for import in IMPORT.captures_iter(&text).take(IMPORTS_MAX).filter(|_| depth < IMPORT_DEPTH_MAX) {
-        let from = if import[1].is_empty() { base } else { path::parent(file) };
-        if let Some(imported) = module_file(index, from, &import[2]) {
-            read(index, base, &imported, depth + 1, settings);
+    if depth < IMPORT_DEPTH_MAX {
+        for import in IMPORT.captures_iter(&text).take(IMPORTS_MAX) {
+            let from = if import[1].is_empty() { base } else { path::parent(file) };
+            if let Some(imported) = module_file(index, from, &import[2]) {
+                read(index, base, &imported, depth + 1, settings);
+            }
         }
     }
     for (line, assignment) in
@@ -217,8 +219,9 @@ fn warn(index: &Index<'_>, settings: &Assignments, found: &mut Detection) {
         settings.values().map(|setting| &setting.file).collect::<std::collections::BTreeSet<_>>().into_iter();
     let reads_url = texts.any(|file| index.text(file).to_lowercase().contains("database_url"));
     let text = index.text(&databases.file);
-    if let Some(offset) =
-        text.find("backends.sqlite3").filter(|_| !reads_url && text.matches("db.backends.").count() == 1)
+    if let Some(offset) = text.find("backends.sqlite3")
+        && !reads_url
+        && text.matches("db.backends.").count() == 1
     {
         let reason = "the database is SQLite: each instance has its own file, which is lost with the instance. Read \
                       DATABASE_URL in the settings, and push with --db postgres";

@@ -242,8 +242,11 @@ impl Service for AcmeOrders {
     async fn reconcile(&mut self) -> Result<()> {
         let (state, is_leader) =
             (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));
-        let acme =
-            state.app_settings().acme.as_ref().filter(|_| is_leader && !state.backups.lineage.is_rehearsal);
+        let acme = if is_leader && !state.backups.lineage.is_rehearsal {
+            state.app_settings().acme.as_ref()
+        } else {
+            None
+        };
         let Some(acme) = acme else { return Ok(()) };
         if next_wildcard_order(state.app_settings()).is_some_and(|at| at <= self.0.clock.now()) {
             return Box::pin(self.order_wildcard(acme, &state.app_settings().domain)).await;

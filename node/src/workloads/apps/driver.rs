@@ -71,7 +71,8 @@ impl Applications {
             Box::pin(snapshots.before_merge(order.key)).await?;
         }
         let fact = self.instances.ensure(order, &inputs).await?;
-        if let Some(port) = port.filter(|_| fact.run == InstanceRun::Starting)
+        if fact.run == InstanceRun::Starting
+            && let Some(port) = port
             && let Err(error) = self.networks_with(port).await?.plug(port).await
         {
             // Removing the instance interrupts nothing: its program starts only once the network link is connected.

@@ -61,8 +61,10 @@ impl IscsiProcesses {
 
     fn target(&self, state: &State, id: ResourceId, export: &IscsiExport) -> Option<IscsiTarget> {
         let volume = export.volume;
-        let epoch =
-            state.grant(Unit::Head(volume), self.me).filter(|_| state.server_of(volume) == Some(self.me))?;
+        let epoch = state.grant(Unit::Head(volume), self.me)?;
+        if state.server_of(volume) != Some(self.me) {
+            return None;
+        }
         let (size_mib, head_socket) =
             (state.spec_of::<Volume>(volume)?.size_mib, self.apps.volumes.paths().guest_socket(volume));
         let head = Server { volume, epoch, size_mib, head_socket, local_use: scp_share::LocalUse::None };

@@ -53,7 +53,10 @@ impl ShareProcesses {
         let (local, mounted) = (state.local_apps(), mounted_in_city(state));
         let heads = state.units_on(self.me).filter_map(|unit| {
             let Unit::Head(volume) = unit else { return None };
-            let spec = state.spec_of::<Volume>(volume).filter(|_| state.is_share_in_use(volume))?;
+            let spec = state.spec_of::<Volume>(volume)?;
+            if !state.is_share_in_use(volume) {
+                return None;
+            }
             state.storage.volumes.get(&volume).filter(|status| status.server == Some(self.me))?;
             let head_socket = self.apps.volumes.paths().guest_socket(volume);
             let local_use = match (local.contains_key(&volume), mounted.contains(&volume)) {

@@ -25,7 +25,10 @@ pub(super) struct StandbyImages {
 fn wanted(state: &State, me: NodeId) -> Vec<(ResourceId, Digest)> {
     let all = state.apps().filter_map(|app| {
         let release = app.status.releases.get(&app.status.live?)?;
-        let share = release.template.local_share().filter(|_| release.template.program.is_composed())?;
+        if !release.template.program.is_composed() {
+            return None;
+        }
+        let share = release.template.local_share()?;
         let archive = state.compute.images.get(&release.code?)?;
         let is_wanted = state.storage.volumes.get(&share)?.replicas.contains_key(&me)
             && archive.holders().any(|node| node == me)

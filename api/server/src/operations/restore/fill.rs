@@ -174,8 +174,9 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     omitted.retain(|object| {
         !loaded.records.contains_key(&object.subject) && state.saved_object(object.subject).is_none()
     });
-    if let Some(first) =
-        omitted.first().filter(|_| request.is_of_project() && request.purpose == Purpose::Return)
+    if request.is_of_project()
+        && request.purpose == Purpose::Return
+        && let Some(first) = omitted.first()
     {
         let (count, kind, name) = (omitted.len(), first.kind.word(), &first.name);
         let what = format!("deleted objects that this backup lacks: {count}, such as {kind} {name}");

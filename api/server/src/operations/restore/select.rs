@@ -126,8 +126,10 @@ impl Selector<'_> {
     fn needed(&self, loaded: &Loaded) -> Vec<SavedRecord> {
         let (root, mut objects) =
             (self.request.object.subject, Vec::from_iter(loaded.records.values().cloned()));
-        for record in objects.iter_mut().filter(|_| !self.request.is_of_project()) {
-            record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
+        if !self.request.is_of_project() {
+            for record in objects.iter_mut() {
+                record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
+            }
         }
         let settings = SavedSettings { version: SETTINGS_VERSION, objects };
         settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects

@@ -116,7 +116,7 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let kind =
         kind.ok_or_else(|| Problem::invalid_field("kind", "is app, vm, db, share, volume or project"))?;
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
-    let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
+    let within = if kind != SavedKind::Project { body.project.as_deref() } else { None };
     let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
     // Search explicitly up to the current time. Otherwise a rebuilt city would not find backups that are
     // newer than the point it was restored to.

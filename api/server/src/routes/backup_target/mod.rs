@@ -75,12 +75,14 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
     let name = find(&call, &name)?;
     let mut target = shown(&call, &name)?;
     let mut requests = Vec::new();
-    for node in call.state.nodes_up().filter(|_| target.run.pending > 0) {
-        requests.push(call.cluster().call(
-            node.id,
-            GetBackupProgress { target: name.clone() },
-            PROGRESS_WITHIN,
-        ));
+    if target.run.pending > 0 {
+        for node in call.state.nodes_up() {
+            requests.push(call.cluster().call(
+                node.id,
+                GetBackupProgress { target: name.clone() },
+                PROGRESS_WITHIN,
+            ));
+        }
     }
     for progress in join_all(requests).await.into_iter().flatten().flatten() {
         let item = view::title(&call.state, progress.item, call.names());

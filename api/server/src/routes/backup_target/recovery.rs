@@ -46,7 +46,7 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
     // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
     let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));
-    let pending = call.state.backups.lineage.recovery.clone().filter(|_| !has_started);
+    let pending = if has_started { None } else { call.state.backups.lineage.recovery.clone() };
     if let Some(target) = pending {
         let (mut step, node) = (call.step(), call.cluster().node());
         step.commit(command(&target, TargetChange::ServerReady(node))).await?;

@@ -131,7 +131,7 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let kind = kind.ok_or_else(|| {
         Problem::invalid_field("kind", "is app, vm, db, share or volume; for a restore also project")
     })?;
-    let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
+    let within = if kind != SavedKind::Project { body.project.as_deref() } else { None };
     let (projects, others): (Vec<ProjectId>, Vec<ProjectId>) = catalog::projects(call, within)?
         .into_keys()
         .partition(|project| call.allowed(Action::ResourceManage, Scope::Project(*project)));
@@ -172,7 +172,10 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
 /// Refuses to give a deleted object's name to its backup while the trash has newer data, unless the request chooses a time.
 fn is_newest_copy(call: &Call, point: &RestorePoint<'_>, body: &v1::BackupRestore) -> Result<(), Problem> {
     let subject = point.object.subject;
-    let Some(entry) = call.state.trashed(subject).filter(|_| body.to.is_none()) else { return Ok(()) };
+    if body.to.is_some() {
+        return Ok(());
+    }
+    let Some(entry) = call.state.trashed(subject) else { return Ok(()) };
     Err(Problem::new(Code::WrongState, format!("the trash has {} with newer data than its backup", entry.trash_name()))
         .remedy(format!(
             "For the backup, add --to with its time, or --as with a new name. For the newer data: scpctl trash restore {}",

@@ -252,7 +252,7 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
     let stated = stated.and_then(|conflicts| invalid.take("conflicts", conflicts));
     // A conflict policy applies to one package, so reset it for each new package or rollback.
     let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
-    if let Some(persistence) = template.persistence.as_mut().filter(|_| is_due) {
+    if is_due && let Some(persistence) = template.persistence.as_mut() {
         persistence.conflicts = stated.unwrap_or_default();
     }
     // A WAR needs a build to unpack it. Otherwise Tomcat would put its files outside the share.

@@ -266,7 +266,9 @@ impl Served for Database {
         if let Some(public) = &body.public {
             changed.outside = Some(outside(look, public, self.outside.as_ref(), invalid)?);
         }
-        changed.outside = changed.outside.filter(|_| body.private != Some(true));
+        if body.private == Some(true) {
+            changed.outside = None;
+        }
         if let Some(database) = &body.database {
             changed.schemas.insert(invalid.take("database", name(database))?);
         }

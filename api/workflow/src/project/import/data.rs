@@ -36,7 +36,8 @@ pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Opt
 /// The settings that make a new database behave like the exported one, also in a city with another time zone.
 fn kept_settings(exported: &v1::Database, new: &v1::Database) -> BTreeMap<String, Option<String>> {
     let zone = exported.default_time_zone.as_deref().unwrap_or(UTC);
-    let name = exported.time_zone_setting().filter(|_| exported.default_time_zone != new.default_time_zone);
+    let name =
+        if exported.default_time_zone != new.default_time_zone { exported.time_zone_setting() } else { None };
     let zone = name.map(|name| (name.to_owned(), zone.to_owned()));
     zone.into_iter().chain(exported.settings.clone()).map(|(name, value)| (name, Some(value))).collect()
 }

@@ -83,8 +83,11 @@ impl Import<'_> {
     async fn compare_data(&self) -> Result<()> {
         let volume = |before: &Resource<v1::Volume>, now: &Resource<v1::Volume>| {
             let is_data_disk = !before.spec.boots && before.spec.share.is_none();
-            let image =
-                now.spec.image.as_ref().filter(|_| now.spec.encryption == EncryptionState::Unencrypted);
+            let image = if now.spec.encryption == EncryptionState::Unencrypted {
+                now.spec.image.as_ref()
+            } else {
+                None
+            };
             let limit = |volume: &v1::Volume| volume.iops_limit.or(volume.mib_per_s_limit);
             let address = |volume: &v1::Volume| {
                 volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()

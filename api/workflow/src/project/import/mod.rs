@@ -325,7 +325,9 @@ impl<'a> Import<'a> {
         id: Option<&str>,
         create: impl Fn(String) -> F,
     ) -> Result<T> {
-        if let Some(id) = id.filter(|_| self.request.keep_ids) {
+        if self.request.keep_ids
+            && let Some(id) = id
+        {
             match create(id.into()).await {
                 Err(error) if error.code() == "id_taken" => {}
                 answer => return Ok(answer?),

@@ -215,7 +215,9 @@ pub async fn apply(name: &str, change: &AppChange, waits: bool, app: &App) -> Re
     if waits {
         return rollout::follow(changed, app).await;
     }
-    if let Some(next) = changed.spec.next_release.filter(|_| changed.spec.phase == v1::AppPhase::Deploying) {
+    if changed.spec.phase == v1::AppPhase::Deploying
+        && let Some(next) = changed.spec.next_release
+    {
         app.out.talk(format!("Release {next} is being rolled out. See how far: scpctl app show {name}"));
     }
     Ok(changed)

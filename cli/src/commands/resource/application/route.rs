@@ -50,7 +50,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (host, addresses) = (certificate::host(route), found.spec.router_addresses.join(" or "));
             app.out.talk(format!("{host} must resolve to {addresses}."));
             let set = certificate::provide(&host, found.project.as_ref(), files, app).await?;
-            if let Some(set) = set.filter(|_| app.global.wait) {
+            if app.global.wait
+                && let Some(set) = set
+            {
                 certificate::issued(&set, app).await?;
             }
             found

@@ -270,7 +270,7 @@ impl Target {
                 Some(engine).filter(|_| named.is_none()),
                 BindOptions {
                     db_name,
-                    db_user: self.db_user.clone().filter(|_| is_flagged),
+                    db_user: if is_flagged { self.db_user.clone() } else { None },
                     any_login: Some(needed.any_login),
                     scheme: needed.scheme.clone(),
                 },

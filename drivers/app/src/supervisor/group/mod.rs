@@ -188,7 +188,10 @@ impl Group<'_> {
                 self.run_once(name, &spec).await.unwrap_or_else(|error| Some(failed(error.to_string())));
             let pause = self.roster.borrow_mut().end(name, last, Instant::now());
             self.changed.notify_waiters();
-            let Some(pause) = pause.filter(|_| !self.is_stopping()) else { return };
+            if self.is_stopping() {
+                return;
+            }
+            let Some(pause) = pause else { return };
             log.note(&format!("restarting in {:.2} s", pause.as_secs_f64()));
             due = Instant::now() + pause;
         }

@@ -214,7 +214,9 @@ impl Protocol for Session {
         }
         let [mut command] = bytes_at(packet, 4)?;
         let mut body = packet[5..].to_vec();
-        if let Some(bound) = self.bound.as_mut().filter(|_| packet.len() < HEAD_BYTES) {
+        if packet.len() < HEAD_BYTES
+            && let Some(bound) = self.bound.as_mut()
+        {
             bound.redirect(&mut command, &mut body);
         }
         if matches!(command, QUERY | PREPARE) && packet.len() < HEAD_BYTES {

@@ -75,7 +75,7 @@ pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> 
 /// The name that the gate has to admit, if any. Without a stated name, clients send their user's.
 pub(super) fn foreign_name(gate: &Gate, user: &str, name: &str) -> Option<String> {
     let is_default = name == MAINTENANCE_DATABASE || name == user && gate.accepted().names.is_empty();
-    gate.foreign_name(name).filter(|_| !is_default)
+    if is_default { None } else { gate.foreign_name(name) }
 }
 
 /// The restricted role as which an admitted client acts. Its session is open at the engine, as the binding's user.

@@ -79,7 +79,9 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let mut said = BytesMut::new();
     let mut key = login.at_engine(ends, route, &mut said).await;
 
-    if let Some(gate) = gate.as_mut().filter(|_| key.is_ok()) {
+    if key.is_ok()
+        && let Some(gate) = gate.as_mut()
+    {
         let attempt =
             LoginAttempt { login: unverified, name: bound::foreign_name(gate, &offered_user, &name) };
         if !bound::admits(ends, gate, &attempt, &name).await? {

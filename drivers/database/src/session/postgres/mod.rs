@@ -147,7 +147,9 @@ impl Protocol for Session {
             // No request is open, so discard any pending cancellation: it was meant for an earlier request.
             self.alias.take_cancel();
         }
-        if let Some(gate) = self.gate.as_mut().filter(|_| matches!(message[0], b'Q' | b'P')) {
+        if let Some(gate) = self.gate.as_mut()
+            && matches!(message[0], b'Q' | b'P')
+        {
             gate.observe(message);
         }
         self.traffic.request(message);

@@ -44,7 +44,8 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     let former_id = before.external_account.as_ref().map(|account| account.id.clone());
     let external_account = external_account(before.external_account.filter(|_| is_same_ca), body, invalid);
     let is_same_customer = external_account.as_ref().map(|account| &account.id) == former_id.as_ref();
-    let account = before.account.filter(|_| is_same_ca && is_same_customer && before.contact == contact);
+    let account =
+        if is_same_ca && is_same_customer && before.contact == contact { before.account } else { None };
     let dns = dns_updates(before.dns, body, invalid);
 
     let mut names = before.names;
